@@ -140,6 +140,8 @@ const KERNEL_MODULES: &[&str] = &[
 const LEDGER_MODULES: &[&str] = &[
     "set_hash",
     "maps",
+    "snapshot_parts",
+    "stores",
     "agent_set",
     "clock",
     "mentions",
@@ -174,6 +176,7 @@ const SHARD_MODULES: &[&str] = &[
     "task",
     "stored",
     "transition",
+    "cold",
     // The parts that are told of each transition.
     "tasks",
     "queues",
@@ -196,6 +199,7 @@ const SHARD_MODULES: &[&str] = &[
     "select",
     "schedules",
     "packs",
+    "session_packs",
     "eviction",
     // The files that order the parts.
     "mod",
@@ -562,6 +566,33 @@ fn external_libraries_stay_in_their_crates() {
         }
     }
     assert_none("external libraries outside their crates", &violations);
+}
+
+/// The files of the ledger that refuse as full, and leave the usage to another file or need none.
+const LIMITS_WITHOUT_USAGE: &[&str] = &[
+    // Namespaces' caps, which `views/stores.rs` reports.
+    "caps.rs",
+    "ledger.rs",
+    // Reported by `kv/caps.rs` and `shard/tasks.rs`.
+    "kv/mod.rs",
+    "shard/journals/large_values.rs",
+    "shard/journals/space.rs",
+    // Limits on one agent's keys, and on one role.
+    "kv/quota.rs",
+    "system/agents/standby.rs",
+];
+
+#[test]
+fn every_store_that_can_fill_reports_its_usage() {
+    let refuses = |line: &str| line.contains("RequestError::Full {") && !line.contains("..");
+    let is_silent = |(file, code): &(String, String)| {
+        code.lines().any(refuses)
+            && !code.contains("Store::")
+            && !LIMITS_WITHOUT_USAGE.iter().any(|known| file.ends_with(known))
+    };
+    let files = sources_below(LEDGER).into_iter().filter(is_silent);
+    let files: Vec<_> = files.map(|(file, _code)| file).collect();
+    assert_none("limits without a row in the ledger's `stores.rs`", &files);
 }
 
 #[test]

@@ -87,6 +87,23 @@ tests:
             exp_annotations:
               summary: "Finished tasks were removed before the end of their retention."
               description: "Their results and idempotency keys are gone. Run `quorate doctor`."
+  - name: a store that is four fifths full raises one alert for the cluster
+    interval: 1m
+    input_series:
+      - series: 'quorate_store_used{job="quorate", instance="a", group="0", store="keys"}'
+        values: 79x10 80x20
+      - series: 'quorate_store_limit{job="quorate", instance="a", group="0", store="keys"}'
+        values: 100x30
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: QuorateStoreNearlyFull
+      - eval_time: 20m
+        alertname: QuorateStoreNearlyFull
+        exp_alerts:
+          - exp_labels: {job: quorate, group: "0", store: keys, severity: warning}
+            exp_annotations:
+              summary: "The store keys of group 0 is nearly full."
+              description: "Run `quorate doctor`, which names what uses it and how to free space."
   - name: a short copy of blobs raises no alert, and lost blobs raise one for the cluster
     interval: 1m
     input_series:

@@ -184,13 +184,22 @@ groups:
         annotations:
           summary: "Finished tasks were removed before the end of their retention."
           description: "Their results and idempotency keys are gone. Run `quorate doctor`."
+      - alert: QuorateStoreNearlyFull
+        # Every server has the same stores, so this is one alert for the cluster.
+        expr: max by (job, group, store, capped_namespace) (quorate_store_used / quorate_store_limit) >= 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The store {{ $labels.store }} of group {{ $labels.group }} is nearly full."
+          description: "Run `quorate doctor`, which names what uses it and how to free space."
       - alert: QuorateArchiveUnreadable
         expr: quorate_archive_packs_unreadable > 0
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} cannot read some of the archived tasks."
+          summary: "{{ $labels.instance }} cannot read some archived tasks or sessions."
           description: "A file is missing or corrupt, and no peer has replaced it. Run `quorate doctor`."
       - alert: QuorateBlobsMissing
         # A new server, or one that was away, needs time to copy the blobs.

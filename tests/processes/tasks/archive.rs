@@ -168,7 +168,7 @@ async fn damaged_pack_is_repaired_from_a_peer_or_reported() {
     until_async("a report", async || unreadable().await.filter(|it| *it > 0)).await;
     cluster.exits("doctor", 7, &["archive-unreadable", "quorate blob put"]);
     let backup = format!("cluster backup {} --without-blobs", cluster.path("backup").display());
-    cluster.exits(&backup, 7, &["packs of completed tasks are missing"]);
+    cluster.exits(&backup, 7, &["packs of completed tasks or sessions are missing"]);
     assert!(cluster.path("backup").exists());
     assert!(client.submit(spec("default", 0)).await.expect("an answer").existed);
 

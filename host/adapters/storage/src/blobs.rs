@@ -183,13 +183,14 @@ impl<D: Disk> Blobs<D> {
         self.sync_folder(digest.0[0]).await
     }
 
-    /// Like [`Self::put`], but the blob's name is durable only after [`Self::sync_folder`].
-    pub async fn write(&self, blob: &VerifiedBlob) -> Result<(), BlobError> {
+    /// Like [`Self::put`], but the blob's name is durable only after [`Self::sync_folder`]. Returns
+    /// false if the store had a valid copy.
+    pub async fn write(&self, blob: &VerifiedBlob) -> Result<bool, BlobError> {
         let (dir, name) = blob_path(&blob.digest);
         self.make_folder(&dir).await?;
         // A copy that cannot be read is as useless as a corrupt one.
         if let Ok(Some(_valid)) = self.get(blob.digest).await {
-            return Ok(());
+            return Ok(false);
         }
 
         let _reservation = self.reserve(blob.size(), 1).await?;
@@ -197,7 +198,8 @@ impl<D: Disk> Blobs<D> {
         let temporary = format!("{TEMPORARY}/{number}");
         let mut file = TemporaryFile::create(self.disk.clone(), temporary).await?;
         file.append(blob.content.clone()).await?;
-        Ok(file.rename(&dir, &name).await?)
+        file.rename(&dir, &name).await?;
+        Ok(true)
     }
 
     /// Makes the names of the blobs whose first byte is `first` durable. That includes the names
@@ -226,6 +228,15 @@ impl<D: Disk> Blobs<D> {
         self.reserve(bytes, 3).await.map(drop)
     }
 
+    /// The bytes that copies of blobs may still take, or `u64::MAX` if the disk does not tell.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub async fn free_bytes(&self) -> Result<u64, BlobError> {
+        let space = self.disk.space().await.map_err(failed("query the free space of", DIR))?;
+        Ok(space.map_or(u64::MAX, |[free, all]| free.saturating_sub(3 * reserve_of(all))))
+    }
+
     /// Reserves `bytes` unless that would leave less than `reserves` times the log's reserve free.
     /// Otherwise any client that may write blobs could block all writes.
     async fn reserve(&self, bytes: u64, reserves: u64) -> Result<Reservation<'_>, BlobError> {
@@ -235,9 +246,7 @@ impl<D: Disk> Blobs<D> {
         let reservation = Reservation { in_flight, bytes };
         let space = self.disk.space().await.map_err(failed("query the free space of", DIR))?;
         match space {
-            Some([free, all])
-                if free < total_in_flight + reserves * (all / 20).min(RESERVED_MAX) =>
-            {
+            Some([free, all]) if free < total_in_flight + reserves * reserve_of(all) => {
                 Err(failed("write", DIR)(io::ErrorKind::StorageFull.into()).into())
             }
             Some(_) | None => Ok(reservation),
@@ -350,6 +359,11 @@ impl<D: Disk> Blobs<D> {
 
 fn folder_path(first: u8) -> String {
     format!("{DIR}/{first:02x}")
+}
+
+/// The space that only the log may use, on a disk of this size.
+fn reserve_of(disk_bytes: u64) -> u64 {
+    (disk_bytes / 20).min(RESERVED_MAX)
 }
 
 fn blob_path(digest: &Digest) -> (String, String) {

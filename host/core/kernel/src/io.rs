@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_ledger::{ArchiveRead, Ledger, Outcome, ShardCommand, Views};
+use quorate_ledger::{ArchiveRead, ColdRead, Ledger, Outcome, ShardCommand, Views};
 use quorate_policy::Snapshot;
 use quorate_signing::secret_cipher::SecretKeys;
 use quorate_types::agent_log::{LogLine, LogQuery};
@@ -248,12 +248,23 @@ pub enum PreparationError {
     NotReady(String),
 }
 
+/// The data that new packs are written from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PackSource {
+    /// Completed tasks.
+    Tasks,
+    /// The state of idle sessions, and the events of ended turns.
+    Sessions,
+    /// The packs of sessions of which less than half is in use.
+    SparsePacks,
+}
+
 /// The packs that a majority of the voters have stored.
 #[derive(Clone, Debug)]
 pub struct StoredPacks {
     /// The command to propose for each pack.
     pub commands: Vec<ShardCommand>,
-    /// The memory of the completed tasks that have to stay, bytes.
+    /// The bytes of the source that have to stay as they are.
     pub remainder: u64,
 }
 
@@ -365,6 +376,8 @@ pub enum Input {
     PacksStored(Ticket, Result<StoredPacks, RequestError>),
     /// The result of `Effect::ReadArchive`: the views with the archived records in memory.
     ArchiveRead(Ticket, Result<Views, RequestError>),
+    /// The result of `Effect::ReadSession`: the read with its parts loaded.
+    SessionRead(Ticket, Result<Box<ColdRead>, RequestError>),
     /// The packs of which this server cannot get a valid copy have changed.
     UnreadablePacks(Vec<Digest>),
     /// The node is about to stop, so it must shed its work.
@@ -408,11 +421,13 @@ pub enum Effect {
     ReadLogs(Ticket, LogQuery),
     /// Fetch, check and compile a component, and report `Input::Prepared`.
     Prepare(Ticket, Preparation),
-    /// Write packs of a shard's completed tasks beyond this many bytes of memory, and report
+    /// Write packs from what a shard's source has beyond this many bytes, and report
     /// `Input::PacksStored`.
-    StorePacks(Ticket, Arc<Ledger>, u64),
+    StorePacks(Ticket, Arc<Ledger>, PackSource, u64),
     /// Load the archived records of a read, and report `Input::ArchiveRead`.
     ReadArchive(Ticket, ArchiveRead),
+    /// Load the parts of a session that are on disk, and report `Input::SessionRead`.
+    ReadSession(Ticket, Box<ColdRead>),
     /// Stop the node for this reason.
     Stop(String),
     /// Delete these unreferenced blobs, unless they were stored again since `Input::UnusedBlobs`.

@@ -187,6 +187,9 @@ impl Kernel {
             Input::ArchiveRead(ticket, result) => {
                 self.run(now, |s, cx| s.requests.on_archive_read(cx, ticket, result))
             }
+            Input::SessionRead(ticket, result) => {
+                self.run(now, |s, cx| deliver::on_session_read(s, cx, ticket, result));
+            }
             Input::UnusedBlobs(blobs) => self.run(now, |s, cx| s.requests.check_unused(cx, blobs)),
             Input::FoundBlobs(group, blobs) => {
                 self.run(now, |_s, cx| record_blobs(cx, group, blobs));

@@ -25,6 +25,7 @@ mod resumer;
 mod round;
 mod round_timers;
 mod schedules;
+mod thawer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -39,7 +40,7 @@ use quorate_types::{
     TaskState, Term, Time, Token,
 };
 
-use self::archiver::Archiver;
+use self::archiver::Archivers;
 use self::attempts::Plans;
 use self::courier::Courier;
 use self::credits::Offers;
@@ -50,6 +51,7 @@ use self::placement::Placement;
 use self::resumer::Resumer;
 use self::round_timers::RoundTimers;
 use self::schedules::Scheduler;
+use self::thawer::Thawer;
 use crate::cluster::Cluster;
 use crate::context::{Ctx, lease_ended};
 use crate::frame::{ControlFrame, LeaseTimes, Timer};
@@ -80,7 +82,8 @@ struct LedGroup {
     sweeping: bool,
     setting_limits: bool,
     scheduler: Scheduler,
-    archiver: Archiver,
+    archivers: Archivers,
+    thawer: Thawer,
     courier: Courier,
     resumer: Resumer,
     /// The earliest time at which the removal of absent agents is proposed again.
@@ -102,6 +105,7 @@ impl LedGroup {
             self.scheduler.poll_timeout(),
             self.courier.poll_timeout(),
             self.resumer.poll_timeout(),
+            self.thawer.poll_timeout(),
         ];
         self.paused_until.or(timers.into_iter().chain(others).flatten().min())
     }

@@ -52,7 +52,7 @@ pub use hosting::{DeploymentLoad, Hosting};
 pub use io::{
     ApiRequestId, ArchiveLimits, Autopilot, CRASH_WINDOW, CRASHES_MAX, DiskHealth, DryRun, Effect,
     GroupChange, GroupChangeError, Input, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, LogFailure,
-    MemberConfig, MemberInfo, Now, PREPARED_CACHE_SIZE, Preparation, PreparationError,
+    MemberConfig, MemberInfo, Now, PREPARED_CACHE_SIZE, PackSource, Preparation, PreparationError,
     PreparedComponent, RestartRule, StoredPacks, SubscriptionId, Supervisor, Ticket,
     WEIGHT_DEFAULT, WorkFailure, WorkId, WorkOrder,
 };

@@ -10,6 +10,7 @@
 //! A call's reply has a window of the same kind, but passes through the call's router, which may
 //! start another attempt. So it travels in that attempt's frames (`agents::external::calls::output`).
 
+mod cold_pages;
 mod links;
 mod live_events;
 mod live_output;
@@ -19,6 +20,7 @@ mod subscriptions;
 
 use std::time::Duration;
 
+use quorate_ledger::Views;
 use quorate_types::service::{Page, StreamId, Topic};
 use quorate_types::{EventKind, GroupId, NodeId, Reply, RequestError, Time};
 
@@ -30,7 +32,7 @@ use self::subscribers::{Recipient, Subscribers};
 use self::subscriptions::Subscriptions;
 use crate::context::Ctx;
 use crate::frame::stream::{StreamFrame, StreamItem};
-use crate::io::SubscriptionId;
+use crate::io::{SubscriptionId, Ticket};
 use crate::message::{PendingId, ToRequests, ToStreams};
 
 /// The pages that one step sends. The rest wait for the next step, so that many readers of long
@@ -48,12 +50,12 @@ impl Live {
     /// The page that follows a topic's position. One of events has about `bytes_max` at most.
     fn page(
         &self,
-        cx: &Ctx<'_>,
+        views: &Views,
         group: GroupId,
         topic: &Topic,
         bytes_max: usize,
     ) -> Result<Option<Page>, RequestError> {
-        let shard = cx.view.group(group).ok_or_else(leader_changed)?;
+        let shard = views.group(group).ok_or_else(leader_changed)?;
         Ok(match topic {
             Topic::Events(query) => {
                 Some(Page::Events(shard.events(query, bytes_max, |task| self.events.get(task))?))
@@ -183,6 +185,25 @@ impl Streams {
         }
     }
 
+    pub(crate) fn awaits_session(&self, ticket: Ticket) -> bool {
+        self.subscribers.awaits(ticket)
+    }
+
+    pub(crate) fn on_session_read(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        ticket: Ticket,
+        result: Result<Views, RequestError>,
+    ) {
+        match self.subscribers.on_loaded(cx.now.mono, ticket, result) {
+            Some((Recipient::Subscription(node, number), error)) => {
+                self.links.push(node, number, StreamItem::Page(Err(error)));
+            }
+            Some((Recipient::Request(id), error)) => self.polls.answer(cx, id, Err(error)),
+            None => {}
+        }
+    }
+
     pub(crate) fn on_peer_up(&mut self, now: Time, peer: NodeId) {
         self.links.on_peer_up(now, peer);
     }
@@ -261,6 +282,7 @@ impl Streams {
             }
         }
 
+        self.subscribers.start_loads(cx);
         self.live.output.drop_overflow();
         self.polls.expire(cx, &mut self.subscribers);
         self.links.flush(cx);

@@ -23,6 +23,10 @@ pub enum UseKind {
     Input,
     /// The blob is a value that a running program wrote.
     Output,
+    /// The blob is a value of a session's state.
+    State,
+    /// The blob is a pack of sessions.
+    SessionPack,
     /// The blob's content is no value: it is a pack, a plugin, a mount or an input's attachment.
     Opaque,
     /// An output mentions the blob. Programs pass digests on, so there may have been no upload.
@@ -34,8 +38,8 @@ impl UseKind {
     pub const fn of_mentions(self) -> Option<Self> {
         match self {
             Self::Input => Some(Self::Opaque),
-            Self::Output => Some(Self::MaybeCopied),
-            Self::Opaque | Self::MaybeCopied => None,
+            Self::Output | Self::State => Some(Self::MaybeCopied),
+            Self::SessionPack | Self::Opaque | Self::MaybeCopied => None,
         }
     }
 }

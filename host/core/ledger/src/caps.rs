@@ -25,6 +25,10 @@ impl Caps {
         self.by_namespace.get(namespace).copied().unwrap_or_default()
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &StoredAmounts)> {
+        self.by_namespace.iter().map(|(namespace, caps)| (&**namespace, caps))
+    }
+
     pub(crate) fn idempotency_keys(&self, owner: KeyOwner) -> Option<u64> {
         self.by_owner.get(&owner).copied()
     }

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use quorate_types::access::AccessChange;
 use quorate_types::feature_level::{
     FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_CAPS, FEATURE_LEVEL_CLOCK, FEATURE_LEVEL_CLOCK_CORRECTION,
-    FEATURE_LEVEL_COMPACTION,
+    FEATURE_LEVEL_COMPACTION, FEATURE_LEVEL_SESSION_PACKS,
 };
 use quorate_types::idempotency::Idempotency;
 use quorate_types::plugin::PluginOrigin;
@@ -132,6 +132,7 @@ impl Command {
             Self::Batch(all) => all.iter().map(Self::level).fold(FEATURE_LEVEL_BATCHES, u32::max),
             Self::SetClock(_) => FEATURE_LEVEL_CLOCK,
             Self::CorrectClock(_) => FEATURE_LEVEL_CLOCK_CORRECTION,
+            Self::Erase(Erasure::SessionPack(_)) => FEATURE_LEVEL_SESSION_PACKS,
             Self::Erase(_) => FEATURE_LEVEL_COMPACTION,
         }
     }

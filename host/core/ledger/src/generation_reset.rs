@@ -1,9 +1,10 @@
 //! Starts a new cluster generation from a backup, or from a survivor after quorum loss.
 //!
 //! The previous generation may have continued past this state, and clients may hold revisions,
-//! fencing tokens, leases, ids and incarnations from then. Every counter therefore jumps past any
-//! value it can have reached, so no number is reused. All nodes are marked down, agents retired,
-//! leases ended and locks released, and watchers must list again. Other records are unchanged.
+//! fencing tokens, leases, ids, offsets and incarnations from then. Every counter therefore jumps
+//! past any value it can have reached, so no number is reused. All nodes are marked down, agents
+//! retired, leases ended and locks released, and watchers must list again. Other records are
+//! unchanged.
 //!
 //! The reset is deterministic: all members that start from the same backup get the same state.
 
@@ -22,6 +23,8 @@ pub struct GenerationReset {
     pub max_node_id: NodeId,
     /// The reason recorded on the ended leases, agents and nodes.
     pub reason: String,
+    /// The cluster's feature level, which only the system group's state has.
+    pub feature_level: u32,
 }
 
 impl Ledger {
@@ -35,7 +38,7 @@ impl Ledger {
             let members = reset.members.clone();
             self.system.reset_generation(at, members, reset.max_node_id, &reset.reason);
         }
-        self.shard.reset_generation(at, &reset.reason);
+        self.shard.reset_generation(at, &reset.reason, reset.feature_level);
         self
     }
 }

@@ -162,7 +162,7 @@ impl Ledger {
             }
             Command::ChangeCaps(change, shards) => self.shard.change_quota(at, *change, shards),
             Command::Erase(erasure) => {
-                self.shard.erase(erasure);
+                self.shard.erase(at, erasure, events);
                 Ok(Outcome::Done)
             }
             Command::ClaimKey(key) => self.shard.kv.claim(&key).map(Outcome::Recorded),

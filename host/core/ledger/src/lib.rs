@@ -41,6 +41,8 @@ mod recent;
 mod set_hash;
 mod shard;
 mod snapshot;
+mod snapshot_parts;
+mod stores;
 mod system;
 mod views;
 
@@ -68,18 +70,22 @@ pub use limits::{
 pub use mentions::mentions;
 pub use mirror::TaskRecord;
 pub use outcome::{Applied, ApplyError, AssignError, Outcome, RestoreError};
-pub use query::PlacementInputs;
 pub use query::{AttemptInfo, AttemptTiming, Backlog, LiveEvents, ReadyTask, TaskRouting};
+pub use query::{PlacementInputs, pack_mentions};
 pub use quorate_types::feature_level::*;
 pub use shard::fairness::{Claims, Turn};
 pub use shard::journals::large_values::{large_step_value, large_values_refusal};
-pub use shard::packs::{Drafts, ListedPack, PackDraft, PackError, pack_mentions};
+pub use shard::packs::{Drafts, ListedPack, PackDraft, PackError};
 pub use shard::schedules::{Schedule, check_schedule};
+pub use shard::session_packs::{SessionDraft, SessionDrafts};
 pub use shard::spec::SharedSpec;
-pub use snapshot::SnapshotParts;
+pub use snapshot_parts::SnapshotParts;
+pub use stores::Store;
 pub use system::agents::Tag;
 pub use system::deployments::{REPLICA_STOPPED, check_deployment};
 pub use system::members::MemberList;
 pub use system::records::{Agent, Deployment, Node, Policy, Replica, Retired, Role};
 pub use system::slots::{Rollout, SlotHistory};
-pub use views::{ArchiveRead, AttachmentIndex, TaskRead, Views, WantedPack};
+pub use views::{
+    ArchiveRead, AttachmentIndex, ColdRead, SessionRead, StoreGauge, TaskRead, Views, WantedPack,
+};

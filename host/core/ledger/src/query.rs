@@ -16,6 +16,7 @@ mod routing;
 pub(crate) mod runs;
 mod secrets;
 mod served;
+mod session_packs;
 mod sessions;
 mod swarms;
 mod timing;
@@ -37,6 +38,7 @@ use quorate_types::{
 pub use self::live_events::LiveEvents;
 pub use self::placement::PlacementInputs;
 pub use self::routing::TaskRouting;
+pub use self::session_packs::pack_mentions;
 pub use self::timing::AttemptTiming;
 pub use self::work::{AttemptInfo, Backlog, ReadyTask};
 use crate::ledger::Ledger;

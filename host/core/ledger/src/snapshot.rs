@@ -5,21 +5,19 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use imbl::OrdMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use quorate_types::{Digest, GroupId, Index, TaskId, Time, cbor};
+use quorate_types::{Digest, GroupId, Index, Time, cbor};
 
 use crate::clock::CivilClock;
 use crate::kv;
 use crate::ledger::Ledger;
 use crate::outcome::RestoreError;
 use crate::recent::RecentCommands;
-use crate::shard::archive::Pack;
 use crate::shard::counters::ShardCounters;
 use crate::shard::epochs::{AdoptedAgent, AdoptedPolicy, EpochCount};
-use crate::shard::task::Task;
+use crate::snapshot_parts::{PartsBuilder, SnapshotParts};
 use crate::system::SystemCounters;
 use crate::system::members::MemberList;
 use crate::system::records::{Agent, Node, Policy};
@@ -29,8 +27,6 @@ use crate::system::slots::SlotHistory;
 const KIND: u16 = 1001;
 const VERSION: u16 = 3;
 const HEADER_BYTES: usize = 36;
-/// A part of tasks ends once it has this size, which takes a few milliseconds to encode.
-const PART_BYTES: usize = 3 << 20;
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -85,96 +81,49 @@ const fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
-/// The consecutive parts of a snapshot. A large backlog would double a node's memory if it were
-/// encoded at once. Clones are cheap, and continue from the same position.
-#[derive(Clone, Debug)]
-pub struct SnapshotParts {
-    bytes: usize,
-    before: Option<Bytes>,
-    tasks: Unwritten<TaskId, Task>,
-    after: Option<Bytes>,
-    packs: Unwritten<u32, Pack>,
-}
-
-/// The records of a table from `next` on.
-#[derive(Clone, Debug)]
-struct Unwritten<K: Ord, V> {
-    records: OrdMap<K, Arc<V>>,
-    next: Option<K>,
-    /// The encoded size of all records.
-    bytes: usize,
-}
-
-impl<K: Ord + Copy, V: Serialize> Unwritten<K, V> {
-    fn of(records: &OrdMap<K, Arc<V>>) -> Self {
-        let next = records.get_min().map(|(key, _record)| *key);
-        Self { records: records.clone(), next, bytes: records.values().map(cbor::length).sum() }
-    }
-
-    fn next_part(&mut self) -> Option<Bytes> {
-        let first = self.next.take()?;
-        let mut part = BytesMut::with_capacity(self.bytes.min(PART_BYTES + PART_BYTES / 4));
-        for (key, record) in self.records.range(first..) {
-            if part.len() >= PART_BYTES {
-                self.next = Some(*key);
-                break;
-            }
-            cbor::append(&mut part, record);
-        }
-        Some(part.freeze())
-    }
-}
-
-impl SnapshotParts {
-    /// The length of the whole snapshot.
-    pub const fn total_bytes(&self) -> usize {
-        self.bytes
-    }
-}
-
-impl Iterator for SnapshotParts {
-    type Item = Bytes;
-
-    fn next(&mut self) -> Option<Bytes> {
-        let part = self.before.take().or_else(|| self.tasks.next_part());
-        part.or_else(|| self.after.take()).or_else(|| self.packs.next_part())
-    }
-}
-
 impl Ledger {
     /// Serialises the whole state, preceded by its kind, version and digest.
     pub fn snapshot(&self) -> Bytes {
-        // Reserve up front: untouched pages are free, but growing would copy the whole buffer.
-        let mut bytes = BytesMut::with_capacity(self.shard.kv.approx_bytes());
-        self.write_before_tasks(&mut bytes);
-        self.shard.tasks().records().values().for_each(|task| cbor::append(&mut bytes, task));
-        self.write_after_tasks(&mut bytes);
-        self.shard.archive().packs().values().for_each(|pack| cbor::append(&mut bytes, pack));
+        let parts = self.snapshot_parts();
+        let mut bytes = BytesMut::with_capacity(parts.total_bytes());
+        parts.for_each(|part| bytes.extend_from_slice(&part));
         bytes.freeze()
     }
 
-    /// Like [`Self::snapshot`], but encodes the tasks and packs only as the parts are read. Takes a pass over
-    /// all tasks to find the length.
+    /// Like [`Self::snapshot`], but encodes the large tables only as the parts are read.
     pub fn snapshot_parts(&self) -> SnapshotParts {
-        let mut before = BytesMut::new();
-        let mut after = BytesMut::with_capacity(self.shard.kv.approx_bytes());
-        self.write_before_tasks(&mut before);
-        self.write_after_tasks(&mut after);
-        let tasks = Unwritten::of(self.shard.tasks().records());
-        let packs = Unwritten::of(self.shard.archive().packs());
-        let bytes = before.len() + tasks.bytes + after.len() + packs.bytes;
-        SnapshotParts {
-            bytes,
-            before: Some(before.freeze()),
-            tasks,
-            after: Some(after.freeze()),
-            packs,
-        }
+        let Self { system, shard, .. } = self;
+        let mut out = PartsBuilder::default();
+        out.push_bytes(&KIND.to_be_bytes());
+        out.push_bytes(&VERSION.to_be_bytes());
+        out.push_bytes(&self.digest().0);
+        out.push(&self.snapshot_header());
+
+        out.push_all(system.nodes().records().values());
+        out.push_all(system.agents().records().values());
+        out.push_all(system.slots().policies().values());
+        out.push_all(system.slots().rollouts().values());
+        out.push_all(system.tables().items());
+
+        out.push_all(shard.queues().totals().paused());
+        out.push_all(shard.schedules().records().values());
+        out.push_all(shard.fairness().quotas().records());
+        out.push_table(shard.tasks().records(), |_id, task| Arc::clone(task));
+        out.push_all(shard.epochs().agents().values());
+        out.push_all(shard.epochs().policies().values());
+        out.push_all(shard.epochs().decided().values());
+        out.push_all(shard.kv.records());
+        shard.journals().write_records(&mut out);
+        shard.sessions().write_records(&mut out);
+        shard.streams().write_records(&mut out);
+        out.push_all(shard.outbox().records());
+        out.push_table(shard.archive().packs(), |_number, pack| Arc::clone(pack));
+        out.finish()
     }
 
-    fn write_before_tasks(&self, bytes: &mut BytesMut) {
+    fn snapshot_header(&self) -> Header {
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-        let head = Header {
+        Header {
             group: self.group(),
             index: self.index,
             time: self.time,
@@ -200,30 +149,7 @@ impl Ledger {
             session_records: count(self.shard.sessions().record_count()),
             stream_records: count(self.shard.streams().record_count()),
             outbox_records: count(self.shard.outbox().records().count()),
-        };
-        bytes.extend_from_slice(&KIND.to_be_bytes());
-        bytes.extend_from_slice(&VERSION.to_be_bytes());
-        bytes.extend_from_slice(&self.digest().0);
-        cbor::append(bytes, &head);
-        self.system.nodes().records().values().for_each(|node| cbor::append(bytes, node));
-        self.system.agents().records().values().for_each(|agent| cbor::append(bytes, agent));
-        self.system.slots().policies().values().for_each(|policy| cbor::append(bytes, policy));
-        self.system.slots().rollouts().values().for_each(|history| cbor::append(bytes, history));
-        self.system.tables().items().for_each(|item| cbor::append(bytes, &item));
-        self.shard.queues().totals().paused().iter().for_each(|queue| cbor::append(bytes, queue));
-        self.shard.schedules().records().values().for_each(|record| cbor::append(bytes, record));
-        self.shard.fairness().quotas().records().for_each(|record| cbor::append(bytes, &record));
-    }
-
-    fn write_after_tasks(&self, bytes: &mut BytesMut) {
-        self.shard.epochs().agents().values().for_each(|adopted| cbor::append(bytes, adopted));
-        self.shard.epochs().policies().values().for_each(|adopted| cbor::append(bytes, adopted));
-        self.shard.epochs().decided().values().for_each(|decided| cbor::append(bytes, decided));
-        self.shard.kv.records().for_each(|record| cbor::append(bytes, &record));
-        self.shard.journals().records().for_each(|record| cbor::append(bytes, &record));
-        self.shard.sessions().records().for_each(|record| cbor::append(bytes, &record));
-        self.shard.streams().records().for_each(|record| cbor::append(bytes, &record));
-        self.shard.outbox().records().for_each(|record| cbor::append(bytes, &record));
+        }
     }
 
     /// Restores a snapshot into `empty`, a new ledger of the same group.
@@ -342,7 +268,7 @@ mod tests {
     fn parts_are_bounded_and_add_up_to_the_snapshot() {
         let input = Payload::Inline(vec![7; INLINE_BYTES_MAX].into());
         let spec = TaskDefinition { input, ..TaskDefinition::default() };
-        for (tasks, expected) in [(0, 2), (1, 3), (100, 5)] {
+        for (tasks, expected) in [(0, 1), (1, 1), (100, 4)] {
             let batch = (0..tasks).map(|nth| Submission::new(spec.clone(), (1, 1, nth)));
             let entry = Command::from(ShardCommand::Submit(batch.collect())).encode(Time(1));
             let mut ledger = Ledger::new(&Faults::none());

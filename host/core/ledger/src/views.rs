@@ -4,11 +4,13 @@
 mod agents;
 mod archive;
 mod attachments;
+mod cold;
 mod explain;
 mod queues;
 mod quotas;
 mod search;
 mod setup;
+mod stores;
 mod stuck;
 
 use std::collections::BTreeMap;
@@ -28,6 +30,8 @@ use quorate_types::{
 
 pub use self::archive::{ArchiveRead, TaskRead, WantedPack};
 pub use self::attachments::AttachmentIndex;
+pub use self::cold::{ColdRead, SessionRead};
+pub use self::stores::StoreGauge;
 use crate::command::SLOT_BALANCER;
 use crate::kv;
 use crate::ledger::Ledger;

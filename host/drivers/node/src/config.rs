@@ -157,6 +157,13 @@ pub struct ClusterSection {
     /// The number of tasks that each shard keeps on disk.
     #[serde(default = "tasks::archived_default")]
     pub archived_tasks_max: u64,
+    /// The memory of a shard's session state and events above which idle sessions move to disk, bytes.
+    #[serde(
+        default = "tasks::sessions_bytes_default",
+        rename = "sessions_mib",
+        deserialize_with = "tasks::mib_as_bytes"
+    )]
+    pub sessions_bytes: u64,
 }
 
 /// `[node]`

@@ -172,8 +172,10 @@ async fn write(
     let options = LogOptions::new(directory);
     let (log, _empty) =
         Log::<TokioRuntime, _>::open(disk.clone(), options, &Faults::none()).await?;
+    let system = states.iter().find(|state| state.position.group == GroupId::SYSTEM);
+    let feature_level = system.map_or(0, |state| state.ledger.feature_level());
     for state in states {
-        init_group(plan, &log, &snapshots, state).await?;
+        init_group(plan, feature_level, &log, &snapshots, state).await?;
     }
     log.close().await?;
     if plan.members.len() == 1 {
@@ -187,6 +189,7 @@ async fn write(
 
 async fn init_group(
     plan: &Plan<'_>,
+    feature_level: u32,
     log: &Log<TokioRuntime, FileDisk>,
     snapshots: &Snapshots<FileDisk>,
     GroupState { position, ledger }: GroupState,
@@ -196,6 +199,7 @@ async fn init_group(
         members: plan.members.clone(),
         max_node_id: plan.max_node_id,
         reason: plan.reason.clone(),
+        feature_level,
     };
     let ledger = ledger.reset_generation(last, &reset);
     let (index, term) = (ledger.index(), Term(term.0 + GENERATION_GAP));

@@ -14,9 +14,9 @@ use quorate_types::{Disk, Network, RequestError};
 use crate::blobs::BlobExchange;
 
 /// Packs that are stored at once, so that their syncs overlap.
-const STORED_AT_ONCE: usize = 8;
+pub(crate) const STORED_AT_ONCE: usize = 8;
 
-async fn blocking<RT: AsyncRuntime, T: Send + 'static>(
+pub(crate) async fn blocking<RT: AsyncRuntime, T: Send + 'static>(
     work: impl Fn() -> T + Clone + Send + 'static,
 ) -> Result<T, RequestError> {
     let done = run_blocking::<RT, T>(work).await;

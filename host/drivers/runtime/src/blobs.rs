@@ -7,7 +7,7 @@
 //! * `keeper` fetches the referenced blobs that this server lacks, and replaces corrupt copies.
 //! * `pull` reads one blob from the peers, and `copy` many. `server` answers the peers.
 //! * `attachments` finds the references that are inside other blobs.
-//! * `gc` deletes unreferenced blobs.
+//! * `gc` deletes unreferenced blobs. `old_versions` finds those of sessions, which go sooner.
 //! * `sweep` does so at once for a compaction, and respects `pending` uploads and `holds`.
 
 mod attachments;
@@ -20,6 +20,7 @@ mod handover;
 mod holds;
 mod keeper;
 mod marks;
+mod old_versions;
 mod peers;
 mod pending;
 mod pull;
@@ -50,6 +51,7 @@ pub(crate) use self::holds::Hold;
 use self::holds::Holds;
 pub(crate) use self::keeper::keep;
 use self::marks::Marks;
+use self::old_versions::OldVersions;
 use self::peers::Peers;
 use self::pending::MarkingState;
 use self::server::Load;
@@ -79,6 +81,8 @@ struct ExchangeShared<RT: AsyncRuntime, D: Disk, W: Network> {
     /// Wakes the keeper before its next step is due.
     wake: Queue<()>,
     step_requests: Queue<StepRequest>,
+    /// At most one list of old versions, which waits to be deleted.
+    excess_versions: Queue<Vec<Digest>>,
     /// Held while the saved ages of unreferenced blobs change.
     ages_writer: futures::lock::Mutex<()>,
     index_writer: futures::lock::Mutex<IndexWriter>,
@@ -100,6 +104,7 @@ struct ExchangeState<RT: AsyncRuntime, D: Disk> {
     syncs_begun: u64,
     syncs_ended: u64,
     candidates: Candidates<RT::Instant>,
+    old_versions: OldVersions<RT::Instant>,
     marks: Marks<RT::Instant>,
     marking: MarkingState,
     /// Empty on a worker node, whose blobs are only copies.
@@ -161,6 +166,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             syncs_begun: 0,
             syncs_ended: 0,
             candidates: Candidates::new(&store.take_saved_ages()),
+            old_versions: OldVersions::default(),
             marks: Marks::default(),
             marking: MarkingState::default(),
             attachments: Arc::new(AttachmentIndex::new(ShardLayout::ONE)),
@@ -179,6 +185,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             network,
             wake,
             step_requests,
+            excess_versions: Queue::new(1),
             ages_writer,
             index_writer: futures::lock::Mutex::default(),
             state,
@@ -306,8 +313,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     /// Like `store_local`, but leaves it to the caller to sync the blob's folder.
     async fn write_local(&self, blob: &VerifiedBlob) -> Result<(), BlobError> {
         self.clear(blob.digest()).await?;
-        self.0.store.write(blob).await?;
-        self.lock().corrupt.remove(&blob.digest());
+        let is_new = self.0.store.write(blob).await?;
+
+        let mut state = self.lock();
+        let was_corrupt = state.corrupt.remove(&blob.digest());
+        if !state.peers.is_worker(self.0.node) {
+            let new_size = (is_new && !was_corrupt).then(|| blob.size());
+            state.old_versions.on_stored(now::<RT>(), blob.digest(), new_size);
+        }
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 //! and executes the resulting effects.
 
 mod backlog;
+mod blob_scan;
 mod disk_watch;
 mod group_change;
 mod jobs;
@@ -17,10 +18,10 @@ use openraft_rt::{AsyncRuntime, Instant, Oneshot, OneshotSender, Select2};
 use parking_lot::Mutex;
 use quorate_kernel::io::Input;
 use quorate_kernel::{
-    Effect, Kernel, LogFailure, Now, Preparation, PreparationError, Ticket, WorkId, WorkOrder,
+    Effect, Kernel, LogFailure, Now, PackSource, Preparation, PreparationError, Ticket, WorkId,
+    WorkOrder,
 };
 use quorate_raft::{ProposeError, Raft, ReadError};
-use quorate_types::feature_level::FEATURE_LEVEL_BLOBS;
 use quorate_types::progress::ReadPosition;
 use quorate_types::span::SpanId;
 use quorate_types::{Disk, GroupId, Lane, Network, Time};
@@ -31,15 +32,15 @@ use crate::handle::{Handle, Waiters, compaction};
 use crate::inbox::Mailbox;
 use crate::parts::Parts;
 use crate::queue::yield_now;
+use crate::session_packs;
 use crate::telemetry::Telemetry;
 use backlog::Backlog;
+use blob_scan::scan_blobs;
 use disk_watch::DiskWatch;
 use jobs::Job;
 
 /// Inputs per step. Bounds how long effects wait behind inputs.
 const STEP_INPUTS: usize = 256;
-/// Interval between scans of one of the 256 blob folders; a pass takes 17 minutes.
-const GC_SCAN_INTERVAL: Duration = Duration::from_secs(4);
 /// Minimum pause between two timer-only steps, which lets other tasks run.
 const TIMER_PAUSE: Duration = Duration::from_millis(1);
 
@@ -277,10 +278,18 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
                 self.parts.mailbox.inputs.push_always(Input::Logs(ticket, lines));
             }
             Effect::Prepare(ticket, preparation) => self.prepare(ticket, preparation),
-            Effect::StorePacks(ticket, ledger, memory_max) => {
+            Effect::StorePacks(ticket, ledger, source, memory_max) => {
                 let (blobs, inputs) = (self.parts.blobs.clone(), self.parts.mailbox.inputs.clone());
                 drop(RT::spawn(async move {
-                    let result = archive::store(&blobs, ledger, memory_max).await;
+                    let result = match source {
+                        PackSource::Tasks => archive::store(&blobs, ledger, memory_max).await,
+                        PackSource::Sessions => {
+                            session_packs::store(&blobs, ledger, memory_max).await
+                        }
+                        PackSource::SparsePacks => {
+                            session_packs::rewrite_sparse(&blobs, ledger).await
+                        }
+                    };
                     inputs.push_always(Input::PacksStored(ticket, result));
                 }));
             }
@@ -289,6 +298,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
                 drop(RT::spawn(async move {
                     let result = archive::load(&blobs, read).await;
                     inputs.push_always(Input::ArchiveRead(ticket, result));
+                }));
+            }
+            Effect::ReadSession(ticket, read) => {
+                let (blobs, inputs) = (self.parts.blobs.clone(), self.parts.mailbox.inputs.clone());
+                drop(RT::spawn(async move {
+                    let result = session_packs::load(&blobs, *read).await;
+                    inputs.push_always(Input::SessionRead(ticket, result.map(Box::new)));
                 }));
             }
             Effect::ClusterEvent(kind) => {
@@ -408,53 +424,4 @@ fn spawn_scoped<RT: AsyncRuntime>(
     let (scope, ended) = <RT::Oneshot as Oneshot>::channel();
     drop(RT::spawn(async move { drop(RT::select2(ended, task).await) }));
     scope
-}
-
-/// Scans the blob store for garbage until the event loop drops the sender of `ended`. The task must
-/// exit promptly, because its `parts` keep the data directory locked.
-async fn scan_blobs<RT: AsyncRuntime, D: Disk, W: Network>(
-    handle: Handle<RT, D, W>,
-    parts: Parts<RT, D, W>,
-    mut ended: impl Future + Send + Unpin,
-) {
-    // A node that restarts often would otherwise never reach its last folders.
-    let mut folder = (parts.wall)().as_millis().to_le_bytes()[0];
-    loop {
-        let step = RT::select2(&mut ended, RT::sleep(GC_SCAN_INTERVAL)).await;
-        let inputs = &parts.mailbox.inputs;
-        if matches!(step, Select2::First(_)) || inputs.is_closed() {
-            break;
-        }
-        let view = parts.groups.views();
-        let index = parts.blobs.attachments();
-        let is_referenced = |blob: &_| view.refers_to(blob) || index.is_in_container(blob);
-        let mut expired = parts.blobs.expired(folder, is_referenced).await;
-        if view.system().feature_level() >= FEATURE_LEVEL_BLOBS {
-            parts.blobs.save_ages(folder).await;
-        }
-
-        folder = folder.wrapping_add(1);
-        if expired.is_empty() {
-            continue;
-        }
-
-        let has_doubts = expired.iter().any(|blob| index.is_in_doubt(blob));
-        let references = async {
-            if has_doubts {
-                handle.blobs().resolve_doubts().await?;
-            }
-            compaction::current_references(&handle).await
-        };
-        match RT::select2(&mut ended, references).await {
-            Select2::First(_) => break,
-            Select2::Second(Ok(state)) => expired.retain(|blob| !state.refers_to(blob)),
-            Select2::Second(Err(error)) => {
-                tracing::warn!(%error, "cannot tell which blobs are unreferenced; keeping them");
-                continue;
-            }
-        }
-        if !expired.is_empty() && inputs.push(Input::UnusedBlobs(expired)).is_err() {
-            tracing::debug!("kernel mailbox full; unreferenced blobs stay until the next pass");
-        }
-    }
 }

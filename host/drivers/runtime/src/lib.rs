@@ -9,7 +9,7 @@
 //! * [`discovery`]: the peers to connect to. [`generation`]: the cluster generation.
 //! * [`relay`]: detours around cut links. `worker_filter`: drops what no worker node may send.
 //! * [`blobs`]: blob transfer, replication and garbage collection.
-//! * `archive`: stores and reads the packs of completed tasks.
+//! * `archive`: stores and reads the packs of completed tasks. `session_packs`: those of sessions.
 //! * [`gossip`]: the gossip keys, which run beside the kernel.
 //! * `tunnel`: the watches, backups and council requests that servers run for worker nodes.
 //! * `telemetry`: the metrics and trace spans of tasks, calls and members.
@@ -37,6 +37,7 @@ pub mod relay;
 #[cfg(test)]
 #[path = "../../../../tests/fixtures/samples.rs"]
 mod samples;
+mod session_packs;
 mod telemetry;
 mod tunnel;
 mod worker_filter;

@@ -108,6 +108,13 @@ fn write_archive(page: &mut Page, views: &Views) {
     page.gauge("quorate_tasks_archived", "Completed tasks whose records are on disk.", archived);
     let help = "Finished tasks that a limit has removed before the end of their retention.";
     page.counter("quorate_tasks_evicted_total", help, views.evictions().map_or(0, |it| it.tasks));
+
+    let memory: u64 = views.shards().map(|shard| shard.session_memory()).sum();
+    let help = "The state and the events of sessions that are in memory.";
+    page.gauge("quorate_session_memory_bytes", help, memory);
+    let disk: u64 = views.shards().map(|shard| shard.session_disk_bytes()).sum();
+    let help = "The state and the events of sessions that are in packs, compressed.";
+    page.gauge("quorate_session_disk_bytes", help, disk);
 }
 
 /// Labels only the quotas with the most tasks, and never a fairness key.

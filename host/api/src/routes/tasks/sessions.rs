@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_types::access::Role;
+use quorate_types::feature_level::FEATURE_LEVEL_SESSION_PACKS;
 use quorate_types::http::{SessionSignalled, SignalSession, StopTurn};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::service::{Consistency, SessionRequest, StateQuery, Topic, WorkflowRequest, op};
@@ -105,7 +106,7 @@ pub(crate) async fn stop(input: &Input, body: StopTurn) -> ApiResult<Json<StopTu
         if body.turn.is_some() {
             return Ok(body.turn);
         }
-        Ok(input.request(op::session(id.clone(), Consistency::Linearizable)).await?.current)
+        Ok(current(input, &id).await?.current)
     };
 
     // The key records the choice of the turn, so that a repeat cannot reach the next one.
@@ -130,12 +131,18 @@ pub(crate) async fn stop(input: &Input, body: StopTurn) -> ApiResult<Json<StopTu
     Ok(Json(StopTurn::new(stopped.tasks.first().copied())))
 }
 
+/// Reads a session without its old turns, so that a lost pack holds up neither a stop nor a signal.
+async fn current(input: &Input, id: &SessionId) -> ApiResult<SessionView> {
+    let has_packs = input.api.node.feature_level() >= FEATURE_LEVEL_SESSION_PACKS;
+    let read = if has_packs { op::current_turn } else { op::session };
+    input.request(read(id.clone(), Consistency::Linearizable)).await
+}
+
 /// The turn that a signal is meant for, if that turn awaits it.
 async fn awaiting_turn(input: &Input, id: &SessionId, signal: &SignalSession) -> ApiResult<TaskId> {
     let until = Instant::now() + Duration::from_millis(SIGNAL_WAIT_MS.min(input.deadline() / 2));
-    let read = || input.request(op::session(id.clone(), Consistency::Linearizable));
 
-    let mut session = read().await?;
+    let mut session = current(input, id).await?;
     let meant = signal.turn.or(session.current);
     // Any other signal may repeat one for an earlier turn, so it must not wait for this turn.
     let may_wait = signal.turn.is_some() || session.ended_turns == 0;
@@ -152,7 +159,7 @@ async fn awaiting_turn(input: &Input, id: &SessionId, signal: &SignalSession) ->
         if let Ok(Err(error)) = timeout_at(until, moment.next()).await {
             return Err(error.into());
         }
-        session = read().await?;
+        session = current(input, id).await?;
     }
 
     let name = &signal.name;

@@ -140,18 +140,22 @@ pub struct KernelConfig {
     pub faults: Faults,
 }
 
-/// One shard's limits on completed tasks.
+/// One shard's limits on the data that can move to disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ArchiveLimits {
     /// The memory above which the oldest records move to the archive, bytes.
     pub memory_bytes: u64,
     /// The number of archived tasks above which some are evicted.
     pub tasks_max: u64,
+    /// The memory of sessions' state and events above which the least recently used move, bytes.
+    pub session_bytes: u64,
 }
 
 impl ArchiveLimits {
     /// About 25,000 small tasks in memory, and more than a day at 1,000 tasks a second on disk.
-    pub const DEFAULT: Self = Self { memory_bytes: 32 << 20, tasks_max: 100_000_000 };
+    /// About 1,000 chats of 40 KB stay in memory.
+    pub const DEFAULT: Self =
+        Self { memory_bytes: 32 << 20, tasks_max: 100_000_000, session_bytes: 64 << 20 };
 }
 
 /// A node's role and labels, and how it treats workers.

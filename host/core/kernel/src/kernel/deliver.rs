@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_dispatch::{CallEffect, FailureEvent, ScopeId};
-use quorate_ledger::{FEATURE_LEVEL_BLOBS, FEATURE_LEVEL_ROUTING, ShardCommand};
+use quorate_ledger::{ColdRead, FEATURE_LEVEL_BLOBS, FEATURE_LEVEL_ROUTING, ShardCommand};
 use quorate_types::policy_slot::PolicyKind;
 use quorate_types::view::{CallSpec, NodeView};
 use quorate_types::{CallId, Digest, GroupId, Lane, NodeId, Reply, Request, RequestError};
@@ -333,5 +333,21 @@ pub(super) fn on_call_effect(s: &mut Subsystems, cx: &mut Ctx<'_>, effect: CallE
             };
             cx.send_call(node, start);
         }
+    }
+}
+
+pub(super) fn on_session_read(
+    s: &mut Subsystems,
+    cx: &mut Ctx<'_>,
+    ticket: Ticket,
+    result: Result<Box<ColdRead>, RequestError>,
+) {
+    let result = result.map(|read| *read);
+    if s.leader.awaits_session(ticket) {
+        s.leader.on_session_read(cx.now.mono, ticket, result);
+    } else if s.streams.awaits_session(ticket) {
+        s.streams.on_session_read(cx, ticket, result.map(ColdRead::into_views));
+    } else {
+        s.requests.on_archive_read(cx, ticket, result.map(ColdRead::into_views));
     }
 }

@@ -321,7 +321,7 @@ impl Harness {
                 Effect::CancelWork(gone) => self.work.retain(|(work, _order)| *work != gone),
                 Effect::ClusterEvent(event) => self.cluster_events.push(event),
                 Effect::Relay(..) | Effect::ReplyRead(..) => {}
-                Effect::StorePacks(..) | Effect::ReadArchive(..) => {
+                Effect::StorePacks(..) | Effect::ReadArchive(..) | Effect::ReadSession(..) => {
                     panic!("only the simulator has packs")
                 }
                 Effect::Stop(why) => self.stopped = Some(why),

@@ -11,6 +11,7 @@ use quorate_ledger::{
 use quorate_types::agent::AGENT_RETENTION_MS;
 use quorate_types::kv::LeaseId;
 use quorate_types::recovery::Loss;
+use quorate_types::session::SessionId;
 use quorate_types::{AgentSpec, GroupId, GroupRole, NodeId, RequestError, TaskId};
 
 use super::attempts::Ending;
@@ -18,7 +19,7 @@ use super::placement::{AssignBatch, Placement};
 use super::{Leader, LedGroup, REPROPOSE_DELAY};
 use crate::cluster::Cluster;
 use crate::context::Ctx;
-use crate::io::{ProposalResult, Ticket};
+use crate::io::{PackSource, ProposalResult, Ticket};
 use crate::message::{AttemptReport, PendingId, ToRequests};
 use crate::routing::Routing;
 
@@ -37,7 +38,8 @@ pub(super) enum Proposal {
     Expire,
     Sweep,
     Schedules,
-    Archive,
+    Archive(PackSource),
+    Thaw(SessionId),
     Resume,
     Delivered(GroupId),
     Limits,
@@ -79,8 +81,11 @@ impl Leader {
             if let Some(command) = led.scheduler.poll(cx, group) {
                 led.propose(cx, group, command, Proposal::Schedules);
             }
-            while let Some(command) = led.archiver.poll(cx, group) {
-                led.propose(cx, group, command, Proposal::Archive);
+            while let Some((source, command)) = led.archivers.poll(cx, group) {
+                led.propose(cx, group, command, Proposal::Archive(source));
+            }
+            while let Some((session, command)) = led.thawer.poll(cx, group) {
+                led.propose(cx, group, command, Proposal::Thaw(session));
             }
             if let Some(command) = led.resumer.poll(cx, group, &|it| self.offers.takes_work(it)) {
                 led.propose(cx, group, command, Proposal::Resume);
@@ -109,7 +114,11 @@ impl Leader {
         match proposal {
             Proposal::Adopt => led.adopting = false,
             Proposal::Schedules => led.scheduler.on_result(cx.now.mono, &result),
-            Proposal::Archive => led.archiver.on_result(),
+            Proposal::Archive(source) => led.archivers.on_result(source),
+            Proposal::Thaw(session) => {
+                let is_refused = matches!(result, Ok((_index, Outcome::Rejected(_))));
+                led.thawer.on_result(cx.now.mono, session, is_refused);
+            }
             Proposal::Resume => led.resumer.on_result(),
             Proposal::Delivered(to) if result.is_err() => led.courier.on_removal_failed(to),
             Proposal::Sweep => led.sweeping = false,

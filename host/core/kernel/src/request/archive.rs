@@ -1,13 +1,13 @@
-//! Requests that read archived tasks. The runtime loads their records into a copy of the view, on
-//! which the request's action then runs.
+//! Requests that read archived tasks, or sessions on disk. The runtime loads their records into a
+//! copy of the view, on which the request's action then runs.
 
 use std::collections::BTreeMap;
 
-use quorate_ledger::{ArchiveRead, TaskRead, Views};
+use quorate_ledger::{ArchiveRead, ColdRead, Views};
 use quorate_types::RequestError;
 
 use super::Requests;
-use super::plan::Action;
+use super::plan::{Action, Records};
 use crate::context::Ctx;
 use crate::frame::reject;
 use crate::io::{Effect, Ticket};
@@ -26,7 +26,7 @@ struct Suspended {
 #[derive(Debug, Default)]
 pub(super) struct ArchiveReads {
     /// Ids ascend, so the oldest is first.
-    waiting: BTreeMap<PendingId, (TaskRead, Suspended)>,
+    waiting: BTreeMap<PendingId, (Records, Suspended)>,
     loading: BTreeMap<Ticket, (PendingId, Suspended)>,
 }
 
@@ -40,8 +40,13 @@ impl ArchiveReads {
         if self.loading.len() < LOADING_MAX
             && let Some((id, (read, suspended))) = self.waiting.pop_first()
         {
-            let read = ArchiveRead::new(cx.view.clone(), read);
-            let ticket = cx.emit_ticketed(|ticket| Effect::ReadArchive(ticket, read));
+            let views = cx.view.clone();
+            let ticket = cx.emit_ticketed(|ticket| match read {
+                Records::Tasks(read) => Effect::ReadArchive(ticket, ArchiveRead::new(views, read)),
+                Records::Session(read) => {
+                    Effect::ReadSession(ticket, Box::new(ColdRead::new(views, read)))
+                }
+            });
             self.loading.insert(ticket, (id, suspended));
         }
     }
@@ -52,13 +57,18 @@ impl Requests {
         &mut self,
         cx: &mut Ctx<'_>,
         id: PendingId,
-        read: TaskRead,
+        read: Records,
         action: Action,
         stale: bool,
     ) {
-        if !cx.view.may_need_archive(&read) {
+        let may_be_on_disk = match &read {
+            Records::Tasks(read) => cx.view.may_need_archive(read),
+            Records::Session(read) => cx.view.is_on_disk(read),
+        };
+        if !may_be_on_disk {
             return self.act(cx, id, action, stale);
         }
+
         self.archive.waiting.insert(id, (read, Suspended { action, stale }));
         self.archive.start_next(cx);
     }

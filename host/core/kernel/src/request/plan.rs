@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use quorate_ledger::{Command, TaskRead};
+use quorate_ledger::{Command, SessionRead, TaskRead};
 use quorate_types::service::Consistency;
 use quorate_types::{GroupId, Reply, Request, RequestError};
 
@@ -32,8 +32,8 @@ pub(super) enum Action {
     Read(Read),
     /// Proposes a command with the request's key and actor, and replies with its outcome.
     Propose(GroupId, Build),
-    /// Runs an action on a view that has these tasks in memory, even if they are archived.
-    WithRecords(TaskRead, Box<Action>),
+    /// Runs an action on a view that has these records in memory, even if they are on disk.
+    WithRecords(Records, Box<Action>),
     /// Sends a request to the leader of each group, and replies once all have succeeded.
     EachGroup(Vec<GroupId>, Box<dyn Fn(GroupId) -> Request + Send>),
     /// Hands the request to the subsystem that owns the state it needs.
@@ -42,6 +42,12 @@ pub(super) enum Action {
     Run(Steps),
     /// Splits the request into requests for several groups, so no leader accepts it whole.
     Split(Steps),
+}
+
+#[derive(Debug)]
+pub(super) enum Records {
+    Tasks(TaskRead),
+    Session(SessionRead),
 }
 
 impl fmt::Debug for Action {
@@ -102,7 +108,11 @@ impl Plan {
     }
 
     pub(super) fn with_records(self, read: TaskRead) -> Self {
-        Self { action: Action::WithRecords(read, Box::new(self.action)), ..self }
+        Self { action: Action::WithRecords(Records::Tasks(read), Box::new(self.action)), ..self }
+    }
+
+    pub(super) fn with_session(self, read: SessionRead) -> Self {
+        Self { action: Action::WithRecords(Records::Session(read), Box::new(self.action)), ..self }
     }
 
     pub(super) fn at(self, target: Target) -> Self {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_ledger::ShardCommand;
+use quorate_ledger::{SessionRead, ShardCommand};
 use quorate_types::error::check_size;
 use quorate_types::query::Consistency;
 use quorate_types::queue::Listing;
@@ -38,14 +38,13 @@ pub(super) fn plan(cx: &Ctx<'_>, request: SessionRequest) -> Planned {
         }
         SessionRequest::Stop { session, turn, is_operator } => stop(cx, session, turn, is_operator),
         SessionRequest::Get(id, consistency) => {
-            let group = id.group(layout);
-            Plan::read(consistency, [group], move |cx, _stale| {
-                let view = cx.view.group(group).and_then(|shard| shard.session(&id));
-                view.map(|view| Reply::Session(Box::new(view))).ok_or_else(|| id.not_found())
-            })
+            get(cx, id.clone(), consistency).with_session(SessionRead::Turns(id))
         }
+        SessionRequest::Current(id, consistency) => get(cx, id, consistency),
         SessionRequest::State(id, query, consistency) => {
+            let values = SessionRead::State(id.clone(), query.clone());
             Plan::read(consistency, [id.group(layout)], move |cx, _stale| state(cx, &id, &query))
+                .with_session(values)
         }
         SessionRequest::TurnState(task, token, query, consistency) => {
             Plan::read(consistency, [shard_of(cx, task)?], move |cx, _stale| {
@@ -73,6 +72,14 @@ pub(super) fn plan(cx: &Ctx<'_>, request: SessionRequest) -> Planned {
             }
             Plan::propose(to, ShardCommand::Deliver(delivery))
         }
+    })
+}
+
+fn get(cx: &Ctx<'_>, id: SessionId, consistency: Consistency) -> Plan {
+    let group = id.group(cx.config.layout);
+    Plan::read(consistency, [group], move |cx, _stale| {
+        let view = cx.view.group(group).and_then(|shard| shard.session(&id));
+        view.map(|view| Reply::Session(Box::new(view))).ok_or_else(|| id.not_found())
     })
 }
 
@@ -116,9 +123,8 @@ pub(super) fn check_sends(cx: &Ctx<'_>, write: &JournalWrite) -> Result<(), Requ
 }
 
 fn state(cx: &Ctx<'_>, id: &SessionId, query: &StateQuery) -> Answer {
-    let shard = cx.view.group(id.group(cx.config.layout));
-    let page = shard.and_then(|shard| shard.session_state(id, query));
-    page.map(Reply::SessionState).ok_or_else(|| id.not_found())
+    let shard = cx.view.group(id.group(cx.config.layout)).ok_or_else(|| id.not_found())?;
+    shard.session_state(id, query).map(Reply::SessionState)
 }
 
 fn turn_state(cx: &Ctx<'_>, task: TaskId, token: Token, query: &StateQuery) -> Answer {

@@ -49,7 +49,15 @@ impl Polls {
 
     pub(super) fn expire(&mut self, cx: &mut Ctx<'_>, subscribers: &mut Subscribers) {
         while let Some(id) = self.0.pop_expired(cx.now.mono) {
+            let is_loading = subscribers.is_loading(Recipient::Request(id));
             match subscribers.remove(Recipient::Request(id)) {
+                // An empty page would say that the stream has no further events.
+                Some(_) if is_loading => {
+                    cx.reject(
+                        id,
+                        RequestError::Unavailable("the events are being read".to_owned()),
+                    );
+                }
                 Some(Topic::Events(_)) => cx.reply(id, Reply::TaskEvents(Vec::new())),
                 Some(Topic::Output(..) | Topic::Signal { .. }) => cx.reply(id, Reply::Output(None)),
                 None => {}

@@ -4,13 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use quorate_ledger::Ledger;
+use quorate_ledger::{Ledger, SessionRead, Views};
 use quorate_types::service::{Page, SUBSCRIPTION_WINDOW_BYTES, StreamId, Topic};
 use quorate_types::window::Window;
-use quorate_types::{GroupId, NodeId, RequestError, TaskId};
+use quorate_types::{GroupId, NodeId, RequestError, TaskId, Time};
 
 use super::Live;
+use super::cold_pages::ColdPages;
 use crate::context::Ctx;
+use crate::io::Ticket;
 use crate::message::PendingId;
 
 /// Four nodes' worth of API streams. Further readers are refused as busy.
@@ -36,12 +38,41 @@ struct Subscriber {
     window: Window<SUBSCRIPTION_WINDOW_BYTES>,
     /// Whether the subscriber is in the queue of those that may have a page.
     is_ready: bool,
+    disk: DiskRead,
+    /// Whether the stream has changed since the read from disk began.
+    is_outdated: bool,
+}
+
+/// A subscriber's read of events that are on disk.
+#[derive(Debug)]
+enum DiskRead {
+    None,
+    /// Has the place in the queue of reads.
+    Loading(u64),
+    /// An earlier state, with the part that had the next page then.
+    Loaded(Views),
 }
 
 impl Subscriber {
+    fn disk_read(&self) -> Option<SessionRead> {
+        let Topic::Events(query) = &self.topic else { return None };
+        Some(SessionRead::Events(query.clone()))
+    }
+
+    /// The views that have the next page in memory, if any do.
+    fn source<'a>(&'a self, cx: &Ctx<'a>) -> Option<&'a Views> {
+        let read = self.disk_read().filter(|read| cx.view.is_on_disk(read));
+        match (read, &self.disk) {
+            (None, _) => Some(cx.view),
+            (Some(read), DiskRead::Loaded(views)) if !views.is_on_disk(&read) => Some(views),
+            (Some(_), _) => None,
+        }
+    }
+
     fn next_page(
         &self,
         cx: &Ctx<'_>,
+        views: &Views,
         recipient: Recipient,
         live: &Live,
     ) -> Result<Option<Page>, RequestError> {
@@ -53,7 +84,7 @@ impl Subscriber {
             Recipient::Request(_id) => (REPLY_BYTES, false),
         };
 
-        let Some(page) = live.page(cx, self.group, &self.topic, bytes_max)? else {
+        let Some(page) = live.page(views, self.group, &self.topic, bytes_max)? else {
             return Ok(None);
         };
         let is_empty = matches!(&page, Page::Events(events) if events.is_empty());
@@ -85,6 +116,7 @@ pub(super) struct Subscribers {
     ready: VecDeque<Recipient>,
     /// For each group that has subscribers, a state that none of them is behind.
     seen: BTreeMap<GroupId, Arc<Ledger>>,
+    cold: ColdPages,
 }
 
 impl Subscribers {
@@ -112,14 +144,24 @@ impl Subscribers {
         }
         self.by_stream.entry(topic.stream()).or_default().insert(recipient);
 
-        let subscriber = Subscriber { group, topic, window: Window::default(), is_ready: true };
+        let subscriber = Subscriber {
+            group,
+            topic,
+            window: Window::default(),
+            is_ready: true,
+            disk: DiskRead::None,
+            is_outdated: false,
+        };
         self.table.insert(recipient, subscriber);
         self.ready.push_back(recipient);
         Ok(())
     }
 
     pub(super) fn remove(&mut self, recipient: Recipient) -> Option<Topic> {
-        let Subscriber { topic, .. } = self.table.remove(&recipient)?;
+        let Subscriber { topic, disk, .. } = self.table.remove(&recipient)?;
+        if let DiskRead::Loading(place) = disk {
+            self.cold.remove(place);
+        }
         self.signals.remove(&recipient);
 
         let stream = topic.stream();
@@ -162,6 +204,9 @@ impl Subscribers {
 
     pub(super) fn wake(&mut self, stream: &StreamId) {
         for recipient in self.by_stream.get(stream).into_iter().flatten() {
+            if let Some(subscriber) = self.table.get_mut(recipient) {
+                subscriber.is_outdated = true;
+            }
             mark_ready(&mut self.table, &mut self.ready, *recipient);
         }
     }
@@ -197,7 +242,22 @@ impl Subscribers {
             let recipient = self.ready.pop_front()?;
             let Some(subscriber) = self.table.get_mut(&recipient) else { continue };
             subscriber.is_ready = false;
-            let Some(page) = subscriber.next_page(cx, recipient, live).transpose() else {
+            let Some(views) = subscriber.source(cx) else {
+                subscriber.disk = DiskRead::Loading(self.cold.push(recipient));
+                subscriber.is_outdated = false;
+                continue;
+            };
+
+            let is_current = std::ptr::eq(views, cx.view);
+            let page = subscriber.next_page(cx, views, recipient, live).transpose();
+            if is_current || page.is_none() {
+                subscriber.disk = DiskRead::None;
+            }
+            let Some(page) = page else {
+                // The earlier state lacks the change that woke the subscriber during its read.
+                if !is_current && subscriber.is_outdated {
+                    mark_ready(&mut self.table, &mut self.ready, recipient);
+                }
                 continue;
             };
 
@@ -215,7 +275,48 @@ impl Subscribers {
     }
 }
 
-/// Queues a subscriber, unless it is queued or has to wait for its reader.
+/// Reads from disk.
+impl Subscribers {
+    pub(super) fn start_loads(&mut self, cx: &mut Ctx<'_>) {
+        while let Some(holder) = self.cold.pop_expired(cx.now.mono) {
+            if let Some(subscriber) = self.table.get_mut(&holder)
+                && matches!(subscriber.disk, DiskRead::Loaded(_))
+            {
+                subscriber.disk = DiskRead::None;
+            }
+        }
+        self.cold.start(cx, |recipient| self.table.get(&recipient)?.disk_read());
+    }
+
+    pub(super) fn awaits(&self, ticket: Ticket) -> bool {
+        self.cold.awaits(ticket)
+    }
+
+    pub(super) fn is_loading(&self, recipient: Recipient) -> bool {
+        self.table.get(&recipient).is_some_and(|it| matches!(it.disk, DiskRead::Loading(_)))
+    }
+
+    /// Returns the subscriber that a failed read has removed.
+    pub(super) fn on_loaded(
+        &mut self,
+        now: Time,
+        ticket: Ticket,
+        result: Result<Views, RequestError>,
+    ) -> Option<(Recipient, RequestError)> {
+        let recipient =
+            self.cold.finish(now, ticket).filter(|recipient| self.is_loading(*recipient))?;
+        match result {
+            Ok(views) => {
+                self.table.get_mut(&recipient)?.disk = DiskRead::Loaded(views);
+                mark_ready(&mut self.table, &mut self.ready, recipient);
+                None
+            }
+            Err(error) => self.remove(recipient).map(|_topic| (recipient, error)),
+        }
+    }
+}
+
+/// Queues a subscriber, unless it is queued or has to wait for its reader or for the disk.
 fn mark_ready(
     table: &mut BTreeMap<Recipient, Subscriber>,
     ready: &mut VecDeque<Recipient>,
@@ -223,6 +324,7 @@ fn mark_ready(
 ) {
     if let Some(subscriber) = table.get_mut(&recipient)
         && !subscriber.is_ready
+        && !matches!(subscriber.disk, DiskRead::Loading(_))
         && !subscriber.window.is_full()
     {
         subscriber.is_ready = true;

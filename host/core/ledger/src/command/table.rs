@@ -20,7 +20,7 @@ use quorate_types::quota::QuotaChange;
 use quorate_types::recovery::{RecoveryPlan, TaskSelector};
 use quorate_types::rotation::RotationStep;
 use quorate_types::run::Pause;
-use quorate_types::service::Delivery;
+use quorate_types::service::{Delivery, SessionPack};
 use quorate_types::session::{SessionId, SessionSettings};
 use quorate_types::swarm::SwarmChange;
 use quorate_types::worker::{AttemptEnd, Deferral, FEATURE_LEVEL_HANDLERS};
@@ -411,6 +411,15 @@ commands! {
         /// Stops a turn, unless it has ended. With `pauses`, its handler pauses on failure, and runs
         /// even if it has not started. Returns `Outcome::TasksChanged`.
         StopTurn(session: SessionId, turn: TaskId, pauses: bool) = 155 in Shared, FEATURE_LEVEL_PAUSES;
+        /// Announces that the shard's sessions move to disk. From here on, their events do not give
+        /// way to others, and a lack of memory refuses new messages before it fails a turn.
+        UseDisk = 156 in Alone, FEATURE_LEVEL_SESSION_PACKS;
+        /// Points the parts of sessions that this pack has to it, and drops them from memory. Skips
+        /// those that have changed since the pack was written.
+        AdoptSessionPack(pack: SessionPack) = 157 in Alone, FEATURE_LEVEL_SESSION_PACKS;
+        /// Brings a part of a session's state back from its pack.
+        ThawState(session: SessionId, values: Vec<(String, Bytes)>)
+            = 158 in Shared, FEATURE_LEVEL_SESSION_PACKS;
     } applied as ShardOperation {
         /// Like `Finish` for a single attempt, whose answer is the outcome: `Done` or `Rejected`.
         FinishOne(AttemptEnd, Option<RecoveryPlan>),

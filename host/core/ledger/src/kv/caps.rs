@@ -1,4 +1,4 @@
-//! Checks a write against the caps of its namespace.
+//! Counts the use of the store, and checks a write against the caps of its namespace.
 
 use std::ops::Bound;
 
@@ -9,6 +9,7 @@ use quorate_types::quota::StoredAmounts;
 use super::Kv;
 use crate::caps::{BlobBytes, check_cap};
 use crate::maps::slot;
+use crate::stores::{Store, Usage};
 
 /// Entries leave 11 minutes after their last use, so the wait is unknown without a scan.
 const KEYS_RETRY_MS: u64 = 5_000;
@@ -21,6 +22,25 @@ impl Kv {
         let leases = self.lease_counts.range::<_, str>(later).map(|(name, _count)| &**name);
         let sessions = self.state_usage.range::<_, str>(later).map(|(name, _usage)| &**name);
         keys.take(limit).chain(leases.take(limit)).chain(sessions.take(limit)).collect()
+    }
+
+    pub(crate) fn usage(&self) -> [Usage; 5] {
+        [
+            Store::Keys.usage(self.totals.keys, self.limits.keys_max),
+            Store::KeyBytes.usage(self.totals.bytes, self.limits.bytes_max),
+            Store::Leases.usage(self.leases.len(), self.limits.leases_max),
+            Store::Locks.usage(self.totals.locks, self.limits.locks_max),
+            Store::IdempotencyKeys.usage(self.sessions.len(), self.limits.sessions_max),
+        ]
+    }
+
+    pub(crate) fn key_bytes(&self, namespace: &str) -> u64 {
+        self.spaces.get(namespace).map_or(0, |space| space.bytes)
+    }
+
+    /// The number of a namespace's sessions, and of the keys of their state.
+    pub(crate) fn state_keys(&self, namespace: &str) -> u64 {
+        self.state_usage.get(namespace).map_or(0, |(keys, _bytes)| *keys)
     }
 
     pub(crate) fn stored(&self, namespace: &str) -> StoredAmounts {

@@ -58,11 +58,6 @@ impl Kv {
         KvHeader { counters: self.counters, records: u64::try_from(records).unwrap_or(u64::MAX) }
     }
 
-    pub(crate) fn approx_bytes(&self) -> usize {
-        let bytes = self.totals.bytes + self.totals.response_bytes + self.change_log.bytes;
-        usize::try_from(bytes).unwrap_or(0)
-    }
-
     /// All records, in an order in which they can be restored.
     pub(crate) fn records(&self) -> impl Iterator<Item = Record> {
         let leases = self.leases.values().map(|lease| Record::Lease(KvLease::clone(lease)));

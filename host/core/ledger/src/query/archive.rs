@@ -22,9 +22,9 @@ impl Ledger {
         self.shard.archive().packs().values().flat_map(|pack| pack.tasks()).map(|(_queue, id)| id)
     }
 
-    /// The blobs that have archived records.
+    /// The blobs that have archived records, or parts of sessions.
     pub fn packs(&self) -> impl Iterator<Item = Digest> {
-        self.shard.archive().packs().values().map(|pack| pack.digest)
+        self.shard.archive().packs().values().map(|pack| pack.digest).chain(self.session_packs())
     }
 
     /// An estimate of the memory that archiving could free at most, bytes.

@@ -12,17 +12,18 @@ use quorate_types::Digest;
 
 use crate::kv::blob_refs::added_keys;
 use crate::ledger::Ledger;
+use crate::shard::cold::ColdPacks;
 
 impl Ledger {
     /// The blobs that this group needs. A blob may be listed more than once.
     pub fn blobs(&self) -> impl Iterator<Item = Digest> {
-        let of_tasks = self.shard.blobs().counts().keys().copied();
+        let of_tasks = self.reference_maps().flat_map(OrdMap::keys).copied();
         of_tasks.chain(self.shard.kv.blob_refs.recorded()).chain(self.plugin_blobs())
     }
 
     /// Returns whether [`Self::blobs`] lists the blob.
     pub fn needs_blob(&self, blob: &Digest) -> bool {
-        self.shard.blobs().counts().contains_key(blob)
+        self.reference_maps().any(|map| map.contains_key(blob))
             || self.shard.kv.blob_refs.is_recorded(blob)
             || self.plugin_blobs().any(|digest| digest == *blob)
     }
@@ -54,7 +55,7 @@ impl Ledger {
     /// The blobs whose content can mention attachments: large values, packs, and the blobs of keys.
     /// A blob may be listed more than once.
     pub fn containers(&self) -> impl Iterator<Item = Digest> {
-        self.container_maps().into_iter().flat_map(OrdMap::keys).copied()
+        self.container_maps().flat_map(OrdMap::keys).copied()
     }
 
     pub(crate) const fn mention_counts(&self) -> [&OrdMap<Digest, u64>; 3] {
@@ -65,14 +66,22 @@ impl Ledger {
         ]
     }
 
-    pub(crate) const fn container_maps(&self) -> [&OrdMap<Digest, u64>; 2] {
-        [self.shard.blobs().counts(), self.shard.kv.blob_refs.records()]
+    /// The blobs of tasks, schedules and sessions, with the packs of both kinds.
+    fn reference_maps(&self) -> impl Iterator<Item = &OrdMap<Digest, u64>> {
+        let kinds = if self.shard.faults().injected().used_pack_freed { 0 } else { usize::MAX };
+        let packs = self.cold_packs().into_iter().take(kinds).map(ColdPacks::live);
+        [self.shard.blobs().counts()].into_iter().chain(packs)
+    }
+
+    pub(crate) fn container_maps(&self) -> impl Iterator<Item = &OrdMap<Digest, u64>> {
+        self.reference_maps().chain([self.shard.kv.blob_refs.records()])
     }
 
     /// The digests in a range that this group refers to, apart from attachments. A digest may be
     /// listed more than once.
     pub fn references_in(&self, range: &RangeInclusive<Digest>) -> impl Iterator<Item = Digest> {
-        let of_tasks = self.shard.blobs().counts().range(range.clone()).map(|(blob, _count)| *blob);
+        let counted = self.reference_maps().flat_map(|map| map.range(range.clone()));
+        let of_tasks = counted.map(|(blob, _count)| *blob);
         let of_values = self.shard.kv.blob_refs.within(range.clone());
         of_tasks.chain(of_values).chain(self.plugin_blobs().filter(|blob| range.contains(blob)))
     }
@@ -85,9 +94,18 @@ impl Ledger {
             added.remove(&known);
         }
 
-        added.extend(added_keys(earlier.shard.blobs().counts(), self.shard.blobs().counts()));
+        for (before, after) in earlier.reference_maps().zip(self.reference_maps()) {
+            added.extend(added_keys(before, after));
+        }
         added.extend(self.shard.kv.blob_refs.changed_since(&earlier.shard.kv.blob_refs));
         added
+    }
+
+    /// The values and the packs that an earlier state of this group referred to, and this one does
+    /// not. The cost depends on the changes.
+    pub fn released_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = Digest> {
+        let maps = self.reference_maps().zip(earlier.reference_maps());
+        maps.flat_map(|(after, before)| added_keys(after, before))
     }
 
     /// The components that are active, in a rollout, kept for rollback, released or deployed, and

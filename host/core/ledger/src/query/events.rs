@@ -9,7 +9,10 @@ use quorate_types::{RequestError, TaskId, TaskState};
 
 use super::live_events::{Live, LiveEvents};
 use crate::ledger::Ledger;
-use crate::shard::streams::{BLOCK, Content, DROP_SEQ, END_SEQ, block_at, end_error, stream_of};
+use crate::shard::cold::PackRef;
+use crate::shard::streams::{
+    BLOCK, ColdRuns, Content, DROP_SEQ, END_SEQ, block_at, end_error, stream_of,
+};
 use crate::shard::task::Task;
 
 struct Page {
@@ -26,13 +29,15 @@ impl Page {
     }
 }
 
-/// One read. Its steps return `None` once the page is full.
+/// One read. Its steps return `None` once the page is full, or the next event is on disk.
 struct Read<'a> {
     ledger: &'a Ledger,
     query: &'a EventQuery,
     /// The highest offset that the read has passed.
     position: u64,
     page: Page,
+    /// The part on disk at which the read has stopped.
+    wanted: Option<PackRef>,
 }
 
 impl Ledger {
@@ -51,12 +56,35 @@ impl Ledger {
     ///
     /// # Errors
     /// `NotFound` for an unknown task, and `Compacted` for an offset that is not in the stream.
+    /// `Unavailable` if the page is on disk: see [`crate::ColdRead`].
     pub fn events<'a>(
         &self,
         query: &EventQuery,
         bytes_max: usize,
         live: impl FnOnce(TaskId) -> Option<&'a LiveEvents>,
     ) -> Result<Vec<TaskEvent>, RequestError> {
+        let read = self.read_events(query, bytes_max, live)?;
+        if read.wanted.is_some() && read.page.events.is_empty() {
+            return Err(RequestError::Unavailable("the events are still on disk".to_owned()));
+        }
+        Ok(read.page.events)
+    }
+
+    /// The part with which the next page begins, if that is on disk.
+    pub(crate) fn events_on_disk(&self, query: &EventQuery) -> Option<PackRef> {
+        // Only ended turns move to disk, so this spares a live reader the search.
+        if query.after >= self.shard.streams().get(&query.stream)?.base {
+            return None;
+        }
+        self.read_events(query, 1, |_task| None).ok()?.wanted
+    }
+
+    fn read_events<'a, 'r>(
+        &'r self,
+        query: &'r EventQuery,
+        bytes_max: usize,
+        live: impl FnOnce(TaskId) -> Option<&'a LiveEvents>,
+    ) -> Result<Read<'r>, RequestError> {
         let streams = self.shard.streams();
         let (writer, followed) = match &query.stream {
             StreamId::Task(task) => (Some(*task), Some(*task)),
@@ -69,7 +97,9 @@ impl Ledger {
         }
 
         let stream = streams.get(&query.stream);
-        let expired = stream.map_or(0, |stream| stream.expired);
+        let floor =
+            if matches!(query.stream, StreamId::Task(_)) { streams.task_floor() } else { 0 };
+        let expired = stream.map_or(floor, |stream| stream.expired);
         let highest = match writer.map(|writer| self.shard.task(writer)) {
             Some(Some(writer)) => streams.block_of(writer) + END_SEQ,
             // The events of an archived task may have expired together with their stream.
@@ -78,14 +108,15 @@ impl Ledger {
             Some(None) => u64::from(u32::MAX) * BLOCK,
             None => stream.map_or(0, |stream| stream.base),
         };
-        if query.after != 0 && !(expired..=highest).contains(&query.after) {
+        let is_lost = stream.is_some_and(|stream| streams.is_lost(stream, query.after));
+        if query.after != 0 && (is_lost || !(expired..=highest).contains(&query.after)) {
             return Err(RequestError::Compacted(format!("offset {}", query.after)));
         }
 
         let running = writer.and_then(|it| self.shard.task(it)).filter(|it| it.lease().is_some());
         let position = query.after.max(expired);
         let page = Page { events: Vec::new(), bytes_left: bytes_max };
-        let mut read = Read { ledger: self, query, position, page };
+        let mut read = Read { ledger: self, query, position, page, wanted: None };
         let open_block = running.map_or(u64::MAX, |task| streams.block_of(task));
         if read.ended_attempts(open_block).is_some() {
             match (running, followed) {
@@ -100,7 +131,7 @@ impl Ledger {
                 (_, None) => {}
             }
         }
-        Ok(read.page.events)
+        Ok(read)
     }
 }
 
@@ -109,11 +140,21 @@ impl Read<'_> {
     fn ended_attempts(&mut self, open_block: u64) -> Option<()> {
         let EventQuery { stream, turn, after, .. } = self.query;
         let mut drop = (*after < open_block).then(|| self.unstored()).flatten();
+        if self.wanted.is_some() {
+            return None;
+        }
 
         let runs = self.ledger.shard.streams().runs(stream, self.first_wanted());
         for run in runs.take_while(|run| run.first < open_block) {
             if let Some(drop) = drop.take_if(|drop| drop.offset < run.first) {
                 self.page.push(drop)?;
+            }
+            if let Some(stub) = run.stub() {
+                if turn.is_some_and(|turn| !self.may_hold(stub, turn)) {
+                    continue;
+                }
+                self.wanted = Some(stub.place);
+                return None;
             }
             if turn.is_some_and(|turn| turn != run.task) {
                 continue;
@@ -128,6 +169,12 @@ impl Read<'_> {
             self.position = run.last();
         }
         drop.map_or(Some(()), |drop| self.page.push(drop))
+    }
+
+    /// Whether a part can have events of a turn. Those of a turn that may still run stay in memory.
+    fn may_hold(&self, stub: &ColdRuns, turn: TaskId) -> bool {
+        let [lowest, highest] = stub.tasks;
+        (lowest..=highest).contains(&turn) && self.ledger.shard.tasks().unfinished(turn).is_none()
     }
 
     /// The first offset to look at. A turn's new reader skips the session's earlier history.
@@ -145,7 +192,7 @@ impl Read<'_> {
     }
 
     /// The drop of the events that the reader may have got live, and that were never stored.
-    fn unstored(&self) -> Option<TaskEvent> {
+    fn unstored(&mut self) -> Option<TaskEvent> {
         let after = self.query.after;
         let block = block_at(after);
         if after >= block + DROP_SEQ || self.ledger.shard.faults().injected().drop_omitted {
@@ -158,6 +205,10 @@ impl Read<'_> {
         let mut gaps = Vec::new();
         let runs = self.ledger.shard.streams().runs(&self.query.stream, next);
         for run in runs.take_while(|run| run.first <= after) {
+            if let Some(stub) = run.stub() {
+                self.wanted = Some(stub.place);
+                return None;
+            }
             gaps.extend((next < run.first).then(|| [next, run.first - 1]));
             next = run.last() + 1;
         }

@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Arguments;
 
 use quorate_types::queue::ScopedName;
+use quorate_types::service::StreamId;
 use quorate_types::{Digest, Payload};
 
 use crate::kv::blob_refs::digests;
 use crate::ledger::Ledger;
 use crate::shard::outbox::OutboxRecord;
 use crate::shard::sessions::SessionRecord;
+use crate::shard::streams::StreamRecord;
 
 /// The first referrer found for each wanted blob.
 struct Referrers<'a> {
@@ -55,8 +57,25 @@ impl Ledger {
 
     fn find_in_sessions(&self, referrers: &mut Referrers<'_>) {
         for record in self.shard.sessions().records() {
-            if let SessionRecord::Value(id, key, value) = record {
-                referrers.add_payload(Some(&value), format_args!("key `{key}` of session `{id}`"));
+            match record {
+                SessionRecord::Value(id, key, value) => {
+                    referrers
+                        .add_payload(Some(&value), format_args!("key `{key}` of session `{id}`"));
+                }
+                SessionRecord::Session(session) => {
+                    for stub in &session.cold {
+                        let id = &session.id;
+                        referrers.add(stub.place.pack, format_args!("the state of session `{id}`"));
+                    }
+                }
+                SessionRecord::UsesDisk => {}
+            }
+        }
+        for record in self.shard.streams().records() {
+            if let StreamRecord::Run(run) = record
+                && let (StreamId::Session(id), Some(stub)) = (&run.stream, run.stub())
+            {
+                referrers.add(stub.place.pack, format_args!("events of session `{id}`"));
             }
         }
         for record in self.shard.outbox().records() {

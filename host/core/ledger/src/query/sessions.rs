@@ -10,6 +10,7 @@ use quorate_types::workflow::{EntryKind, note};
 use quorate_types::{GroupId, Payload, RequestError, TaskId, cbor};
 
 use crate::ledger::Ledger;
+use crate::shard::cold::PackRef;
 use crate::shard::journals::PAGE_BYTES_MAX;
 use crate::shard::sessions::Session;
 use crate::shard::streams::{Content, Stream};
@@ -31,7 +32,7 @@ impl Ledger {
         current == Some(turn) && !awaits
     }
 
-    /// A session with its turns, and the signals that the current one awaits.
+    /// A session with the turns that are in memory, and the signals that the current one awaits.
     pub fn session(&self, id: &SessionId) -> Option<SessionView> {
         let session = self.shard.sessions().get(id)?;
         let mut view = self.session_summary(session);
@@ -54,6 +55,13 @@ impl Ledger {
         });
         view.turns.extend(open.take(TURNS_SHOWN));
         Some(view)
+    }
+
+    /// The latest part on disk that has the end of a turn which [`Self::session`] would show.
+    pub(crate) fn turns_on_disk(&self, id: &SessionId) -> Option<PackRef> {
+        let runs = self.shard.streams().runs(&StreamId::Session(id.clone()), 0).rev();
+        let ends = runs.filter(|run| !matches!(run.content, Content::Data(_)));
+        ends.take(TURNS_SHOWN).find_map(|run| Some(run.stub()?.place))
     }
 
     /// The sessions that follow `after` in its namespace.
@@ -88,8 +96,12 @@ impl Ledger {
         view.ended_turns = session.ended_turns;
         view.open_turns = self.shard.sessions().length(id);
         view.current = session.current;
-        view.status = Some(session.current.map_or(SessionStatus::Idle, |it| self.turn_status(it)));
-        view.offset = stream.map_or(0, Stream::resume_offset);
+        view.status = Some(match session.current {
+            None => SessionStatus::Idle,
+            Some(_turn) if !session.cold.is_empty() => SessionStatus::Queued,
+            Some(turn) => self.turn_status(turn),
+        });
+        view.offset = stream.map_or(0, |stream| self.shard.streams().resume_offset(stream));
         view
     }
 
@@ -121,10 +133,40 @@ impl Ledger {
     }
 
     /// Values of a session's state.
-    pub fn session_state(&self, id: &SessionId, query: &StateQuery) -> Option<StatePage> {
+    ///
+    /// # Errors
+    /// `NotFound` for an unknown session, and `Unavailable` if some of the values are on disk: see
+    /// [`crate::ColdRead`].
+    pub fn session_state(
+        &self,
+        id: &SessionId,
+        query: &StateQuery,
+    ) -> Result<StatePage, RequestError> {
+        if self.state_on_disk(id, query).is_some() {
+            return Err(RequestError::Unavailable("the state is still on disk".to_owned()));
+        }
+        self.state_in_memory(id, query).ok_or_else(|| id.not_found())
+    }
+
+    /// The first part on disk that may have values of a page.
+    pub(crate) fn state_on_disk(&self, id: &SessionId, query: &StateQuery) -> Option<PackRef> {
+        let stubs = self.shard.sessions().get(id)?.cold.iter();
+        let (StateQuery::Key(key) | StateQuery::After(key)) = query;
+        let stub = stubs.filter(|stub| match query {
+            StateQuery::Key(_) => (&*stub.first..=&*stub.last).contains(&key.as_str()),
+            StateQuery::After(_) => *stub.last > **key,
+        });
+        let stub = stub.min_by_key(|stub| &stub.first)?;
+
+        // A full page ends before the parts that follow its last key.
+        let end = self.state_in_memory(id, query)?.cursor;
+        end.is_none_or(|end| *stub.first <= *end).then_some(stub.place)
+    }
+
+    fn state_in_memory(&self, id: &SessionId, query: &StateQuery) -> Option<StatePage> {
         let sessions = self.shard.sessions();
         let mut page = StatePage::default();
-        page.offset = self.session_stream(id)?.resume_offset();
+        page.offset = self.shard.streams().resume_offset(self.session_stream(id)?);
 
         match query {
             StateQuery::Key(key) => {
@@ -153,7 +195,9 @@ impl Ledger {
     /// The whole state of a turn's session, if it is small. A worker node's copy has no sessions.
     pub fn small_state(&self, turn: TaskId) -> Option<BTreeMap<String, Payload>> {
         let session = self.shard.sessions().get(self.session_of(turn)?)?;
-        if session.state_bytes > SMALL_STATE_BYTES || session.state_keys > SMALL_STATE_KEYS {
+        let is_large =
+            session.state_bytes > SMALL_STATE_BYTES || session.state_keys > SMALL_STATE_KEYS;
+        if is_large || !session.cold.is_empty() {
             return None;
         }
         let values = self.shard.sessions().values(&session.id, "");
@@ -163,6 +207,8 @@ impl Ledger {
     /// Checks that sessions of this shard and of one namespace have space for turns from a running
     /// task. Those get twice the limits, because a full line may move only once its turn has sent.
     pub fn check_sends(&self, ids: &BTreeSet<SessionId>) -> Result<(), RequestError> {
+        self.shard.sessions().check_message(self.shard.streams().session_memory())?;
+
         let mut founded = 0;
         for id in ids {
             self.shard.sessions().check_turn(id, 2 * TURNS_MAX, &self.shard.kv)?;

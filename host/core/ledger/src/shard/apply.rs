@@ -12,7 +12,7 @@ use super::eviction::Eviction;
 use super::journals::{CancelKind, Notes, Space};
 use super::submit::{self, GraphKeys};
 use super::task::{Phase, Task};
-use super::{Lent, Shard, attempts, select, turns};
+use super::{Lent, Shard, attempts, select, session_packs, turns};
 use crate::blob_uses::UseKind;
 use crate::clock::{ApplyAt, CLOCK_STEP_MIN, CivilClock, ClockOffset};
 use crate::command::ShardOperation;
@@ -145,6 +145,16 @@ impl Shard {
                 Ok(Outcome::Done)
             }
 
+            ShardOperation::UseDisk => {
+                self.sessions.use_disk();
+                Ok(Outcome::Done)
+            }
+            ShardOperation::AdoptSessionPack(pack) => {
+                session_packs::adopt(cx, pack);
+                Ok(Outcome::Done)
+            }
+            ShardOperation::ThawState(id, values) => session_packs::thaw(cx, journals, &id, values),
+
             ShardOperation::Cancel(task) => select::cancel(cx, journals, task),
             ShardOperation::CancelTasks(selector, grace_ms) => {
                 select::cancel_tasks(cx, journals, &selector, grace_ms, CancelKind::Legacy)
@@ -263,7 +273,11 @@ impl Shard {
 
             // An unstarted turn may no longer be due, so its session's timer chooses again.
             let progress = task.progress();
-            let is_unstarted = progress.attempts == 0 && progress.stage == Phase::Queued;
+            let session = task.spec.session().and_then(|id| self.sessions.get(id));
+            let is_waking =
+                session.is_some_and(|it| it.current == Some(task.id) && !it.cold.is_empty());
+            let is_unstarted =
+                progress.attempts == 0 && (progress.stage == Phase::Queued || is_waking);
             if let Some(session) = task.spec.session().filter(|_session| is_unstarted) {
                 self.sessions.update(session, |session| session.current = None);
                 task.progress_mut().stage = Phase::Suspended;

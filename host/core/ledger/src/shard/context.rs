@@ -80,6 +80,7 @@ impl Ctx<'_> {
 
         if let Some(id) = SessionId::of(spec) {
             self.store.sessions().check_turn(&id, TURNS_MAX, self.kv)?;
+            self.store.sessions().check_message(self.streams.session_memory())?;
         }
         self.store.limiter().check_waiting(spec)?;
         self.check_blob_cap(&spec.namespace, [&spec.input], [])?;
@@ -238,6 +239,10 @@ impl Ctx<'_> {
     pub(super) fn note_output(&mut self, value: &Payload) {
         self.store.blobs_mut().note_use(value, UseKind::Output);
     }
+
+    pub(super) fn note_state(&mut self, value: &Payload) {
+        self.store.blobs_mut().note_use(value, UseKind::State);
+    }
 }
 
 /// Sessions and streams.
@@ -266,6 +271,7 @@ impl Ctx<'_> {
     }
 
     pub(super) fn evict_events(&mut self, namespace: &str) {
-        self.streams.evict(self.at.now, namespace, self.kv.spare_bytes(namespace));
+        let uses_disk = self.store.sessions().uses_disk();
+        self.streams.evict(self.at.now, namespace, self.kv.spare_bytes(namespace), uses_disk);
     }
 }

@@ -5,6 +5,7 @@ use quorate_types::TaskId;
 use super::journals::Journals;
 use super::shares::Measure;
 use super::tasks::Tasks;
+use crate::stores::{Store, Usage};
 
 /// The finished task that goes first when there are too many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,6 +14,15 @@ pub(crate) enum Eviction {
     Earliest,
     /// The same, within the namespace that has the most.
     FromLargest,
+}
+
+pub(crate) fn finished_usage(tasks: &Tasks, journals: &Journals) -> [Usage; 3] {
+    let limits = tasks.fixed_limits();
+    [
+        Store::FinishedTasks.usage(tasks.finished().len(), limits.finished_max),
+        Store::FinishedTaskBytes.usage(tasks.finished().weight(), limits.finished_bytes_max),
+        Store::FinishedJournalBytes.usage(journals.finished().weight(), limits.finished_bytes_max),
+    ]
 }
 
 /// The task to purge early. Journals have a limit of their own, so that a large one does not evict

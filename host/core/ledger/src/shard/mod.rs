@@ -15,6 +15,8 @@
 //! | `journals` | The journals, waits and children of workflows |
 //! | `schedules` | The schedules |
 //!
+//! Sessions and streams also have stubs for their `cold` data, which `session_packs` moves to disk.
+//!
 //! Each part keeps its state private. A task is in one phase at a time, and its record changes only
 //! through the `store`, which tells the first six parts of each `transition`.
 //!
@@ -27,6 +29,7 @@ mod apply;
 pub(crate) mod archive;
 mod attempts;
 mod blobs;
+pub(crate) mod cold;
 mod context;
 pub(crate) mod counters;
 pub(crate) mod epochs;
@@ -43,6 +46,7 @@ mod restore;
 mod retention;
 pub(crate) mod schedules;
 pub(crate) mod select;
+pub(crate) mod session_packs;
 pub(crate) mod sessions;
 mod shares;
 pub(crate) mod spec;

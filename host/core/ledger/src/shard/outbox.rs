@@ -15,6 +15,7 @@ use quorate_types::{GroupId, RequestError, ShardLayout, Submission, Token, cbor}
 use super::blobs::Blobs;
 use crate::limits::BUSY_RETRY_MS;
 use crate::set_hash::{RecordHash, SetHash, canonical};
+use crate::stores::{Store, Usage};
 
 /// The messages for one shard, which take a quarter of a GiB at worst. Further sends get `Busy`.
 const MESSAGES_MAX: usize = 4096;
@@ -73,6 +74,12 @@ impl Outbox {
         }
         let what = format!("the outbox for shard {to}");
         Err(RequestError::Busy { what, retry_after_ms: BUSY_RETRY_MS })
+    }
+
+    /// The use of the fullest outbox.
+    pub(crate) fn usage(&self) -> Usage {
+        let longest = self.links.values().map(|link| link.messages.len()).max();
+        Store::Outbox.usage(longest.unwrap_or(0), MESSAGES_MAX)
     }
 
     pub(crate) fn recipients(&self) -> impl Iterator<Item = GroupId> {

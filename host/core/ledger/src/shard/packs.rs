@@ -12,8 +12,9 @@ use quorate_types::TaskId;
 
 pub use self::draft::{Drafts, PackDraft};
 pub(super) use self::draft::{completed_memory, draft_packs};
-pub(super) use self::file::read;
-pub use self::file::{PackError, pack_mentions};
+pub use self::file::PackError;
+pub(crate) use self::file::task_pack_mentions;
+pub(super) use self::file::{length, malformed, read};
 pub use self::rewrite::ListedPack;
 use super::archive::Leaving;
 use super::journals::Journals;

@@ -21,6 +21,7 @@ use crate::limits::{PAUSED_QUEUES_MAX, check_name};
 use crate::maps::count_down;
 use crate::outcome::{Outcome, StepResult};
 use crate::set_hash::{RecordHash, SetHash, canonical};
+use crate::stores::{Store, Usage};
 
 canonical!(ScopedName { namespace, name });
 
@@ -270,6 +271,10 @@ impl Queues {
         if queue.is_some_and(|queue| queue.remove(task, from, now)) {
             drop_part(by_name, task.wanted(), name);
         }
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        Store::PausedQueues.usage(self.by_queue.paused().len(), PAUSED_QUEUES_MAX)
     }
 
     pub(super) fn pause(&mut self, queue: ScopedName, paused: bool) -> StepResult {

@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
+use quorate_types::feature_level::FEATURE_LEVEL_STREAMS;
 use quorate_types::queue::ScopedName;
+use quorate_types::session::SessionId;
 use quorate_types::{Digest, TaskDefinition, TaskId};
 
 use super::archive::Pack;
@@ -14,6 +16,7 @@ use super::journals::Record;
 use super::outbox::OutboxRecord;
 use super::packs::{self, PackError};
 use super::schedules::Schedule;
+use super::session_packs::PartContent;
 use super::sessions::SessionRecord;
 use super::stored::StoredTask;
 use super::streams::StreamRecord;
@@ -125,6 +128,16 @@ impl Shard {
         Ok(bytes)
     }
 
+    /// Brings a part of a session back. Only a reader's copy of the state may do this.
+    pub(crate) fn load_part(&mut self, id: &SessionId, part: PartContent) {
+        match part {
+            PartContent::State(values) => {
+                self.sessions.thaw(id, values, &mut self.blobs, &mut self.kv);
+            }
+            PartContent::Events(runs) => self.streams.thaw(runs),
+        }
+    }
+
     /// Notes that a pack is lost. Only a reader's copy of the state may do this.
     pub(crate) fn mark_lost(&mut self, pack: Digest) {
         self.archive.mark_lost(pack);
@@ -133,7 +146,7 @@ impl Shard {
 
 /// A new generation.
 impl Shard {
-    pub(crate) fn reset_generation(&mut self, at: ApplyAt, reason: &str) {
+    pub(crate) fn reset_generation(&mut self, at: ApplyAt, reason: &str, feature_level: u32) {
         self.tasks.reset_generation();
         self.leases.reset_generation();
 
@@ -148,6 +161,11 @@ impl Shard {
         journals.follow_up(cx, 0);
         turns::follow_up(cx, journals, 0);
 
+        if feature_level >= FEATURE_LEVEL_STREAMS {
+            // A task that is not in memory is archived, and so has completed.
+            let is_completed = |id| self.tasks.get(id).is_none_or(|task| task.result().is_some());
+            self.streams.reset_generation(is_completed);
+        }
         self.epochs.reset_generation();
         self.kv.reset_generation(at);
     }

@@ -17,7 +17,7 @@ use super::archive::PackFilter;
 use super::eviction::{Eviction, excess};
 use super::packs::{self, Drafts};
 use super::task::Phase;
-use super::{Lent, Shard, turns};
+use super::{Lent, Shard, session_packs, turns};
 use crate::blob_uses::UseKind;
 use crate::clock::ApplyAt;
 use crate::limits::SWEEP_MAX;
@@ -206,7 +206,7 @@ impl Shard {
 
 /// Compaction.
 impl Shard {
-    pub(crate) fn erase(&mut self, erasure: Erasure) {
+    pub(crate) fn erase(&mut self, at: ApplyAt, erasure: Erasure, events: &mut Events) {
         match erasure {
             Erasure::History(upto) => self.kv.erase_history(upto),
             Erasure::Responses(responses) => self.kv.erase_responses(&responses),
@@ -214,6 +214,7 @@ impl Shard {
                 self.blobs.uses.note(rewrite.new, UseKind::Opaque);
                 self.archive.rewrite_pack(rewrite, &mut self.blobs, &mut self.queues);
             }
+            Erasure::SessionPack(pack) => session_packs::adopt(&mut self.lend(at, events).cx, pack),
         }
     }
 }

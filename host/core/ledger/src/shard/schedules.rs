@@ -29,6 +29,7 @@ use crate::command::{ScheduleCommand, ScheduleStep};
 use crate::limits::{SCHEDULES_MAX, check_plain_name, check_task};
 use crate::outcome::{Outcome, StepResult};
 use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, digest_of};
+use crate::stores::{Store, Usage};
 
 /// Periods that a schedule remembers as fired. Beyond this, two are merged, and any firing between
 /// them counts as submitted.
@@ -230,6 +231,10 @@ impl Schedules {
     /// The schedules that will be due, earliest first, each with that civil time.
     pub(crate) fn upcoming(&self) -> impl Iterator<Item = (Time, &Schedule)> {
         self.due.iter().filter_map(|(due, id)| Some((*due, self.records.get(id)?)))
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        Store::Schedules.usage(self.records.len(), SCHEDULES_MAX)
     }
 
     pub(crate) fn count_in(&self, namespace: &str) -> u64 {

@@ -1,6 +1,7 @@
 //! The sessions of a shard, with their state and the lines of their unfinished turns. `turns` moves
 //! the lines along.
 
+mod cold;
 mod records;
 
 use std::ops::Bound;
@@ -12,8 +13,11 @@ use imbl::{OrdMap, OrdSet};
 use quorate_types::session::{STATE_BYTES_MAX, STATE_KEYS_MAX, SessionId, StateChanges, TURNS_MAX};
 use quorate_types::{Payload, RequestError, TaskId, Time};
 
+pub(crate) use self::cold::Values;
+pub(super) use self::cold::{value_memory, values_checksum};
 pub(crate) use self::records::{Place, Session, SessionRecord};
 use super::blobs::Blobs;
+use super::cold::ColdPacks;
 use super::task::Task;
 use super::transition::Transition;
 use crate::clock::ClockOffset;
@@ -21,9 +25,15 @@ use crate::kv::Kv;
 use crate::limits::{BUSY_RETRY_MS, check_payload};
 use crate::maps::count_down;
 use crate::set_hash::SetHash;
+use crate::snapshot_parts::PartsBuilder;
+use crate::stores::{Store, Usage};
 
 /// The memory of a shard's sessions with their inline state. Growth beyond it gets `Full`.
 const MEMORY_MAX: u64 = if cfg!(test) { 2 << 20 } else { 1 << 30 };
+/// Once sessions move to disk, these come first: new sessions are refused at `MEMORY_MAX`, and then
+/// all new messages. The turns that were accepted by then have space for their changes.
+const MESSAGES_MEMORY_MAX: u64 = MEMORY_MAX / 8 * 9;
+const CHANGES_MEMORY_MAX: u64 = MEMORY_MAX * 2;
 /// The memory of a session and of a value, apart from their text. They decide admission, so they
 /// can change only with a feature level.
 const SESSION_OVERHEAD_BYTES: u64 = 400;
@@ -33,9 +43,14 @@ const VALUE_OVERHEAD_BYTES: u64 = 160;
 pub(crate) struct Sessions {
     records: OrdMap<SessionId, Arc<Session>>,
     values: OrdMap<(SessionId, Arc<str>), Arc<Payload>>,
+    uses_disk: bool,
     // The remaining fields are derived from those and from the tasks.
     sum: SetHash,
     memory: u64,
+    inline_memory: u64,
+    packs: ColdPacks,
+    /// The sessions with state on disk, by the current turn that waits for it.
+    waking: OrdSet<(TaskId, SessionId)>,
     /// The unfinished turns, and their number.
     lines: OrdSet<(SessionId, Place)>,
     lengths: OrdMap<SessionId, u64>,
@@ -135,14 +150,24 @@ impl Sessions {
     }
 
     pub(crate) fn record_count(&self) -> usize {
-        self.records.len() + self.values.len()
+        usize::from(self.uses_disk) + self.records.len() + self.values.len()
     }
 
     pub(crate) fn records(&self) -> impl Iterator<Item = SessionRecord> {
         let values = self.values.iter().map(|((session, key), value)| {
             SessionRecord::Value(session.clone(), Arc::clone(key), Arc::clone(value))
         });
-        self.records.values().cloned().map(SessionRecord::Session).chain(values)
+        let sessions = self.records.values().cloned().map(SessionRecord::Session);
+        self.uses_disk.then_some(SessionRecord::UsesDisk).into_iter().chain(sessions).chain(values)
+    }
+
+    /// Like [`Self::records`], for a snapshot.
+    pub(crate) fn write_records(&self, out: &mut PartsBuilder) {
+        out.push_all(self.uses_disk.then_some(SessionRecord::UsesDisk));
+        out.push_table(&self.records, |_id, session| SessionRecord::Session(Arc::clone(session)));
+        out.push_table(&self.values, |(session, key), value| {
+            SessionRecord::Value(session.clone(), Arc::clone(key), Arc::clone(value))
+        });
     }
 
     pub(super) const fn sum(&self) -> SetHash {
@@ -156,6 +181,13 @@ impl Sessions {
 
 /// Limits. A session counts as one key of its namespace, and so does each key of its state.
 impl Sessions {
+    pub(crate) fn usage(&self, events_memory: u64) -> [Usage; 2] {
+        [
+            Store::SessionBytes.usage(self.memory, MEMORY_MAX),
+            Store::SessionEventBytes.usage(events_memory, MEMORY_MAX),
+        ]
+    }
+
     /// Checks that a session can take another turn, or can be created.
     pub(crate) fn check_turn(
         &self,
@@ -170,7 +202,20 @@ impl Sessions {
         if self.records.contains_key(id) {
             return Ok(());
         }
-        self.check_growth(id, Size { keys: 1, bytes: 0, memory: SESSION_OVERHEAD_BYTES }, kv)
+        let growth = Size { keys: 1, bytes: 0, memory: SESSION_OVERHEAD_BYTES };
+        self.check_growth(id, growth, MEMORY_MAX, kv)
+    }
+
+    /// Checks that the shard has memory for another message, given that of its sessions' events.
+    pub(crate) fn check_message(&self, events_memory: u64) -> Result<(), RequestError> {
+        if self.uses_disk && (self.memory > MESSAGES_MEMORY_MAX || events_memory > MEMORY_MAX) {
+            return Err(RequestError::Full {
+                what: "the shard's memory for sessions".to_owned(),
+                next: "let waiting turns end, remove failed turns or sessions, or free disk space"
+                    .to_owned(),
+            });
+        }
+        Ok(())
     }
 
     /// Checks changes to a session's state. Those that only shrink it always pass.
@@ -181,6 +226,8 @@ impl Sessions {
         kv: &Kv,
     ) -> Result<(), RequestError> {
         let session = self.get(id).ok_or_else(|| id.not_found())?;
+        assert!(session.cold.is_empty(), "a turn of session {id} ran without its state");
+
         let mut removed = Size::default();
         let mut added = Size::default();
         for (key, value) in changes {
@@ -205,11 +252,18 @@ impl Sessions {
             bytes: added.bytes.saturating_sub(removed.bytes),
             memory: added.memory.saturating_sub(removed.memory),
         };
-        self.check_growth(id, growth, kv)
+        let memory_max = if self.uses_disk { CHANGES_MEMORY_MAX } else { MEMORY_MAX };
+        self.check_growth(id, growth, memory_max, kv)
     }
 
-    fn check_growth(&self, id: &SessionId, growth: Size, kv: &Kv) -> Result<(), RequestError> {
-        if growth.memory > 0 && self.memory + growth.memory > MEMORY_MAX {
+    fn check_growth(
+        &self,
+        id: &SessionId,
+        growth: Size,
+        memory_max: u64,
+        kv: &Kv,
+    ) -> Result<(), RequestError> {
+        if growth.memory > 0 && self.memory + growth.memory > memory_max {
             return Err(RequestError::Full {
                 what: "the shard's memory for sessions".to_owned(),
                 next: "remove sessions, or give them an idle expiry".to_owned(),
@@ -250,6 +304,7 @@ impl Sessions {
     pub(super) fn insert(&mut self, session: Arc<Session>, kv: &mut Kv) {
         self.memory += SESSION_OVERHEAD_BYTES + session.id.as_str().len() as u64;
         kv.count_state(session.id.namespace(), 1, 0, true);
+        self.count_stubs(&session, kv);
         self.store(session);
     }
 
@@ -267,7 +322,9 @@ impl Sessions {
         let id = session.id.clone();
         self.sum.add(SessionRecord::Session(Arc::clone(&session)).hash());
         self.retime(&id, |sessions| {
-            if let Some(before) = sessions.records.insert(id.clone(), session) {
+            let before = sessions.records.insert(id.clone(), Arc::clone(&session));
+            sessions.reindex_stubs(before.as_deref(), &session);
+            if let Some(before) = before {
                 sessions.sum.remove(SessionRecord::Session(before).hash());
             }
         });
@@ -275,6 +332,17 @@ impl Sessions {
 
     /// Applies changes that have passed [`Self::check_changes`].
     pub(super) fn change_state(
+        &mut self,
+        id: &SessionId,
+        changes: StateChanges,
+        blobs: &mut Blobs,
+        kv: &mut Kv,
+    ) {
+        assert!(!self.is_cold(id), "the state of session {id} changed while it was on disk");
+        self.replace_values(id, changes, blobs, kv);
+    }
+
+    fn replace_values(
         &mut self,
         id: &SessionId,
         changes: StateChanges,
@@ -302,6 +370,9 @@ impl Sessions {
         assert_eq!(self.length(id), 0, "session {id} was removed before its turns ended");
         let records = self.record_count();
 
+        for stub in self.get(id).map(|session| session.cold.clone()).unwrap_or_default() {
+            self.drop_stub(id, &stub, kv);
+        }
         let deletions = self.values(id, "").map(|(key, _value)| (key.to_owned(), None)).collect();
         self.change_state(id, deletions, blobs, kv);
         self.retime(id, |sessions| {
@@ -320,6 +391,7 @@ impl Sessions {
                 self.count(&id, Size::default().with(&key, Some(&value)), Size::default(), kv);
                 self.replace_value(&self.shared_id(&id), key, Some(value), blobs);
             }
+            SessionRecord::UsesDisk => self.use_disk(),
         }
     }
 
@@ -333,10 +405,15 @@ impl Sessions {
         let hash = |value: &Arc<Payload>| {
             SessionRecord::Value(id.clone(), Arc::clone(&key), Arc::clone(value)).hash()
         };
+        let inline_memory = |value: &Payload| match value {
+            Payload::Inline(bytes) => value_memory(&key, bytes),
+            Payload::Blob { .. } => 0,
+        };
         let place = (id.clone(), Arc::clone(&key));
         let before = match value {
             Some(value) => {
                 self.sum.add(hash(&value));
+                self.inline_memory += inline_memory(&value);
                 blobs.add_ref(id.namespace(), &value);
                 self.values.insert(place, value)
             }
@@ -344,6 +421,7 @@ impl Sessions {
         }?;
 
         self.sum.remove(hash(&before));
+        self.inline_memory -= inline_memory(&before);
         blobs.drop_ref(id.namespace(), &before);
         Some(before)
     }

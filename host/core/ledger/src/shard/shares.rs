@@ -85,6 +85,11 @@ impl<K: Ord + Clone> Shares<K> {
         self.parts.get(namespace)
     }
 
+    /// The namespace that has the most weight.
+    pub(crate) fn heaviest(&self) -> Option<&str> {
+        self.rankings[Measure::Weight as usize].get_max().map(|(_rank, namespace)| &**namespace)
+    }
+
     /// Adds a record and some weight to a namespace, or removes them.
     pub(crate) fn count(
         &mut self,

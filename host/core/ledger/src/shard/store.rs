@@ -5,10 +5,11 @@ use quorate_types::session::{SessionId, StateChanges};
 use quorate_types::{Faults, TaskId, Time, Token};
 
 use super::blobs::{Blobs, JournalBlobs};
+use super::cold::PackRef;
 use super::fairness::{Fairness, Limiter};
 use super::leases::Leases;
 use super::queues::Queues;
-use super::sessions::Sessions;
+use super::sessions::{Sessions, Values};
 use super::task::Task;
 use super::tasks::Tasks;
 use super::transition::Transition;
@@ -81,6 +82,20 @@ impl<'a> TaskStore<'a> {
 
     pub(super) fn change_state(&mut self, id: &SessionId, changes: StateChanges, kv: &mut Kv) {
         self.sessions.change_state(id, changes, self.blobs, kv);
+    }
+
+    pub(super) fn freeze_state(
+        &mut self,
+        id: &SessionId,
+        values: Values,
+        at: PackRef,
+        kv: &mut Kv,
+    ) {
+        self.sessions.freeze(id, values, at, self.blobs, kv);
+    }
+
+    pub(super) fn thaw_state(&mut self, id: &SessionId, values: Values, kv: &mut Kv) -> bool {
+        self.sessions.thaw(id, values, self.blobs, kv)
     }
 
     pub(super) fn remove_session(&mut self, id: &SessionId, kv: &mut Kv) -> usize {

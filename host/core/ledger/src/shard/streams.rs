@@ -1,9 +1,12 @@
 //! The stored events of tasks and sessions.
 //!
 //! Events are never refused for lack of space, because they are written with a step's result, and
-//! refusing that would repeat the step. The oldest events give way instead.
+//! refusing that would repeat the step. The oldest events give way instead, or those of
+//! sessions move to disk.
 
+mod cold;
 mod records;
+mod restores;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,19 +21,28 @@ use quorate_types::task_event::NewEvent;
 use quorate_types::text::clipped;
 use quorate_types::{Digest, Faults, TaskId, TaskState, Time};
 
+pub(crate) use self::cold::Runs;
+pub(super) use self::cold::runs_checksum;
 pub(crate) use self::records::{
-    BLOCK, Content, DROP_SEQ, END_SEQ, Run, Stream, StreamRecord, block_at,
+    BLOCK, ColdRuns, Content, DROP_SEQ, END_SEQ, Run, Stream, StreamRecord, block_at,
 };
 use self::records::{Packed, Retention};
+use super::cold::ColdPacks;
 use super::shares::{Measure, Share, Shares};
 use super::task::Task;
 use crate::mentions::count_mentions;
 use crate::set_hash::SetHash;
+use crate::snapshot_parts::PartsBuilder;
+use crate::stores::{Store, Usage};
 
 /// The events of one stream.
 const STREAM_BYTES_MAX: u64 = 16 << 20;
-/// The events of a shard. Beyond it, the namespace that has the most loses its oldest.
+/// The events of a shard, apart from those of sessions once they move to disk. Beyond it, the
+/// namespace that has the most loses its oldest.
 const SHARD_BYTES_MAX: u64 = 256 << 20;
+/// The sessions' events that are in memory. New messages are refused at half of it, so only turns
+/// that had been accepted can get here. Each then makes space by dropping its session's oldest.
+const WARM_BYTES_MAX: u64 = 2 << 30;
 /// The events that one command evicts, which is more than it can add. Only a lowered cap needs more.
 const EVICTED_BYTES_MAX: u64 = 16 << 20;
 /// A namespace's cap evicts no younger event, so that the readers that follow a stream get it.
@@ -44,14 +56,23 @@ pub(crate) struct Streams {
     /// By their last offset.
     runs: OrdMap<(StreamId, u64), Arc<Run>>,
     floor: u64,
+    /// The offset at which streams continued after each restore, in order.
+    boundaries: Vec<u64>,
     // The remaining fields are derived.
     sum: SetHash,
     /// The streams that have events, by the time of their first, and weighed by their size.
     oldest: Shares<StreamId>,
+    /// The same for only the streams of tasks.
+    oldest_of_tasks: Shares<StreamId>,
     /// The times at which a first run, or the whole stream of an archived task, expires.
     timers: OrdSet<(Time, StreamId)>,
     /// The digests in the events.
     mentions: OrdMap<Digest, u64>,
+    packs: ColdPacks,
+    session_memory: u64,
+    /// The memory of each session's runs that are not stubs, and its sum.
+    warm: OrdMap<SessionId, u64>,
+    warm_memory: u64,
 }
 
 /// The keys of one stream in the indexes.
@@ -78,7 +99,7 @@ impl Streams {
 
     /// The start of the block of the latest attempt of a stream's current task.
     pub(crate) fn block_of(&self, task: &Task) -> u64 {
-        let base = self.get(&stream_of(task)).map_or(0, |stream| stream.base);
+        let base = self.get(&stream_of(task)).map_or(self.task_floor(), |stream| stream.base);
         base + u64::from(task.progress().attempts) * BLOCK
     }
 
@@ -132,13 +153,23 @@ impl Streams {
     }
 
     pub(crate) fn record_count(&self) -> usize {
-        usize::from(self.floor > 0) + self.streams.len() + self.runs.len()
+        usize::from(self.floor > 0)
+            + usize::from(!self.boundaries.is_empty())
+            + self.streams.len()
+            + self.runs.len()
     }
 
     pub(crate) fn records(&self) -> impl Iterator<Item = StreamRecord> {
         let streams = self.streams.values().cloned().map(StreamRecord::Stream);
         let runs = self.runs.values().cloned().map(StreamRecord::Run);
-        self.floor_record().into_iter().chain(streams).chain(runs)
+        self.floor_record().into_iter().chain(self.boundaries_record()).chain(streams).chain(runs)
+    }
+
+    /// Like [`Self::records`], for a snapshot.
+    pub(crate) fn write_records(&self, out: &mut PartsBuilder) {
+        out.push_all(self.floor_record().into_iter().chain(self.boundaries_record()));
+        out.push_table(&self.streams, |_id, stream| StreamRecord::Stream(Arc::clone(stream)));
+        out.push_table(&self.runs, |_key, run| StreamRecord::Run(Arc::clone(run)));
     }
 
     pub(super) const fn sum(&self) -> SetHash {
@@ -176,7 +207,7 @@ impl Streams {
         if self.get(&id).is_none() {
             let namespace = task.spec.namespace.as_str().into();
             let retention = Retention::Task { namespace, until: None };
-            self.insert_stream(Arc::new(Stream::new(id.clone(), retention, 0)));
+            self.insert_stream(Arc::new(Stream::new(id.clone(), retention, self.task_floor())));
         }
 
         let block = self.block_of(task);
@@ -227,7 +258,7 @@ impl Streams {
         let own = self.runs(&id, 0).filter(|run| run.task == task.id);
         let counts = own.filter_map(|run| match &run.content {
             Content::Data(packed) if packed.journal_seq >= seq => Some(packed.outside_steps),
-            Content::Data(_) | Content::End { .. } => None,
+            Content::Data(_) | Content::End { .. } | Content::Cold(_) => None,
         });
         if let Some(count) = counts.min() {
             self.change(&id, |_streams, stream| stream.outside_steps = (task.id, count));
@@ -246,21 +277,38 @@ impl Streams {
         stream.bytes += run.bytes();
         self.insert_run(Arc::new(run));
         while stream.bytes > STREAM_BYTES_MAX && self.drop_first(stream) {}
+
+        let is_session = matches!(stream.id, StreamId::Session(_));
+        while is_session && self.warm_memory > WARM_BYTES_MAX && self.drop_first(stream) {}
     }
 }
 
 /// Retention.
 impl Streams {
+    /// The streams that the shard's limit counts.
+    const fn limited(&self, uses_disk: bool) -> &Shares<StreamId> {
+        if uses_disk { &self.oldest_of_tasks } else { &self.oldest }
+    }
+
+    pub(crate) fn usage(&self, uses_disk: bool) -> Usage {
+        Store::EventBytes.usage(self.limited(uses_disk).weight(), SHARD_BYTES_MAX)
+    }
+
+    pub(crate) fn largest_user(&self, only_tasks: bool) -> Option<&str> {
+        self.limited(only_tasks).heaviest()
+    }
+
     /// Drops the oldest events while the namespace has more than `space`, or the shard too many.
-    pub(super) fn evict(&mut self, now: Time, namespace: &str, space: u64) {
+    pub(super) fn evict(&mut self, now: Time, namespace: &str, space: u64, uses_disk: bool) {
         let least = self.oldest.weight().saturating_sub(EVICTED_BYTES_MAX);
         while self.oldest.weight() > least {
             let is_over = |share: &&Share<StreamId>| {
                 let first = share.records.get_min();
                 share.weight > space && first.is_some_and(|(at, _id)| *at + CAP_GRACE <= now)
             };
-            let is_full = self.oldest.weight() > SHARD_BYTES_MAX;
-            let largest = || is_full.then(|| self.oldest.largest(Measure::Weight)).flatten();
+            let limited = self.limited(uses_disk);
+            let is_full = limited.weight() > SHARD_BYTES_MAX;
+            let largest = || is_full.then(|| limited.largest(Measure::Weight)).flatten();
             let share = self.oldest.of(namespace).filter(is_over).or_else(largest);
             let Some((_at, id)) = share.and_then(|it| it.records.get_min()).cloned() else {
                 return;
@@ -309,14 +357,15 @@ impl Streams {
     }
 
     fn drop_first(&mut self, stream: &mut Stream) -> bool {
-        let key = self.next_run(&stream.id, 0).map(|run| (stream.id.clone(), run.last()));
-        let Some(run) = key.and_then(|key| self.runs.remove(&key)) else { return false };
+        let last = self.next_run(&stream.id, 0).map(Run::last);
+        let Some(run) = last.and_then(|last| self.remove_run(&stream.id, last)) else {
+            return false;
+        };
+
         stream.bytes -= run.bytes();
         stream.expired = stream.expired.max(run.last());
         let intact = stream.intact.max(block_at(run.first));
         stream.intact = if run.first == intact + 1 { run.last() } else { intact };
-        run.data().for_each(|data| count_mentions(&mut self.mentions, data, false));
-        self.sum.remove(StreamRecord::Run(run).hash());
         true
     }
 }
@@ -331,6 +380,7 @@ impl Streams {
     ) {
         match record {
             StreamRecord::Floor(floor) => self.set_floor(floor),
+            StreamRecord::Boundaries(boundaries) => self.set_boundaries(boundaries),
             StreamRecord::Stream(mut stream) => {
                 if let StreamId::Session(session) = &mut Arc::make_mut(&mut stream).id {
                     *session = share(session);
@@ -356,7 +406,7 @@ impl Streams {
 
     fn insert_stream(&mut self, stream: Arc<Stream>) {
         self.reindex(&stream, IndexKeys::default(), self.index_keys(&stream));
-        self.oldest.count(stream.namespace(), None, stream.bytes, true);
+        self.count_share(&stream, None, stream.bytes, true);
         self.streams.insert(stream.id.clone(), Arc::clone(&stream));
         self.sum.add(StreamRecord::Stream(stream).hash());
     }
@@ -364,7 +414,24 @@ impl Streams {
     fn insert_run(&mut self, run: Arc<Run>) {
         self.runs.insert((run.stream.clone(), run.last()), Arc::clone(&run));
         run.data().for_each(|data| count_mentions(&mut self.mentions, data, true));
+        self.count_run(&run, true);
         self.sum.add(StreamRecord::Run(run).hash());
+    }
+
+    fn remove_run(&mut self, id: &StreamId, last: u64) -> Option<Arc<Run>> {
+        let run = self.runs.remove(&(id.clone(), last))?;
+        run.data().for_each(|data| count_mentions(&mut self.mentions, data, false));
+        self.count_run(&run, false);
+        self.sum.remove(StreamRecord::Run(Arc::clone(&run)).hash());
+        Some(run)
+    }
+
+    fn count_share(&mut self, stream: &Stream, first_at: Option<Time>, bytes: u64, present: bool) {
+        let record = first_at.map(|at| (at, stream.id.clone()));
+        if matches!(stream.id, StreamId::Task(_)) {
+            self.oldest_of_tasks.count(stream.namespace(), record.clone(), bytes, present);
+        }
+        self.oldest.count(stream.namespace(), record, bytes, present);
     }
 
     /// Changes a stream and its runs, if it exists.
@@ -377,7 +444,7 @@ impl Streams {
 
         self.reindex(&after, keys, self.index_keys(&after));
         let growth = after.bytes.abs_diff(before.bytes);
-        self.oldest.count(after.namespace(), None, growth, after.bytes > before.bytes);
+        self.count_share(&after, None, growth, after.bytes > before.bytes);
         let after = Arc::new(after);
         self.streams.insert(after.id.clone(), Arc::clone(&after));
         self.sum.remove(StreamRecord::Stream(before).hash());
@@ -389,7 +456,7 @@ impl Streams {
         let due = match stream.retention {
             // The current turn keeps its events however long it waits.
             Retention::Session(ms) => first
-                .filter(|run| run.first < stream.base)
+                .filter(|run| run.first < self.open_from(stream))
                 .map(|run| run.at + Duration::from_millis(ms)),
             // No limit covers an empty stream once its task has left memory.
             Retention::Task { until: Some(_), .. } if first.is_none() => Some(Time::ZERO),
@@ -401,8 +468,8 @@ impl Streams {
     fn reindex(&mut self, stream: &Stream, before: IndexKeys, after: IndexKeys) {
         let key = |time: Option<Time>| time.map(|time| (time, stream.id.clone()));
         if before.first_at != after.first_at {
-            self.oldest.count(stream.namespace(), key(before.first_at), 0, false);
-            self.oldest.count(stream.namespace(), key(after.first_at), 0, true);
+            self.count_share(stream, before.first_at, 0, false);
+            self.count_share(stream, after.first_at, 0, true);
         }
         if before.due != after.due {
             key(before.due).iter().for_each(|key| _ = self.timers.remove(key));

@@ -22,6 +22,7 @@ use crate::command::SubmitNonce;
 use crate::limits::{BUSY_RETRY_MS, GENERATION_GAP, Limits, TaskLimits};
 use crate::maps::slot;
 use crate::set_hash::SetHash;
+use crate::stores::{Store, Usage};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TasksByState {
@@ -175,7 +176,7 @@ impl Tasks {
         self.records.get(&id)
     }
 
-    pub(super) fn unfinished(&self, id: TaskId) -> Option<&Arc<Task>> {
+    pub(crate) fn unfinished(&self, id: TaskId) -> Option<&Arc<Task>> {
         self.get(id).filter(|task| task.finished().is_none())
     }
 
@@ -278,6 +279,14 @@ impl Tasks {
     /// The limits that do not come from the log.
     pub(super) const fn fixed_limits(&self) -> Limits {
         self.limits
+    }
+
+    pub(crate) fn usage(&self, journal_bytes: u64) -> [Usage; 2] {
+        let TaskLimits { open_max, open_bytes_max } = self.limits();
+        [
+            Store::OpenTasks.usage(self.open_count(), open_max),
+            Store::OpenTaskBytes.usage(self.index.open_bytes + journal_bytes, open_bytes_max),
+        ]
     }
 
     pub(crate) fn check_capacity(&self, journal_bytes: u64) -> Result<(), RequestError> {

@@ -1,8 +1,8 @@
 //! Moves the lines of sessions along.
 //!
-//! Only a session's *current* turn can be leased. The others are suspended, so they cost the queues
-//! and the leader nothing. A turn is created or retried like any task, and [`follow_up`] puts it in
-//! its place before the command ends.
+//! Only a session's *current* turn can be leased, and only while the session's state is in memory.
+//! The others are suspended, so they cost the queues and the leader nothing. A turn is created or
+//! retried like any task, and [`follow_up`] puts it in its place before the command ends.
 
 use quorate_types::recovery::TasksChanged;
 use quorate_types::service::{Delivery, StreamId};
@@ -55,7 +55,7 @@ pub(super) fn on_changed(cx: &mut Ctx<'_>, journals: &mut Journals, turn: TaskId
     }
 
     advance(cx, journals, id);
-    if current(cx, id) != Some(turn) {
+    if current(cx, id) != Some(turn) || cx.store.sessions().is_cold(id) {
         hold_back(cx, turn);
     }
 }
@@ -125,7 +125,16 @@ fn advance(cx: &mut Ctx<'_>, journals: &mut Journals, id: &SessionId) {
     }
 
     cx.store.sessions_mut().update(id, |session| session.current = Some(head));
-    journals.wake(cx, head, "its turn has come");
+    wake_current(cx, journals, id);
+}
+
+/// Lets the current turn run, unless it has to wait for state that is on disk.
+pub(super) fn wake_current(cx: &mut Ctx<'_>, journals: &mut Journals, id: &SessionId) {
+    if let Some(turn) = current(cx, id)
+        && !cx.store.sessions().is_cold(id)
+    {
+        journals.wake(cx, turn, "its turn has come");
+    }
 }
 
 /// Checks that a retry would not run a turn out of order.

@@ -17,6 +17,7 @@ use super::context::Ctx;
 use super::table::{Item, Stored, Table};
 use crate::limits::check_name;
 use crate::outcome::{Outcome, StepResult};
+use crate::stores::{Store, Usage};
 
 /// Tokens, each under 9 KiB. At the limit, an expired one makes way.
 const TOKENS_MAX: usize = 1024;
@@ -71,6 +72,10 @@ impl Access {
             &self.last_revocation,
             &self.backup_tokens,
         ]
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        Store::Tokens.usage(self.tokens.len(), TOKENS_MAX)
     }
 
     fn tokens(&self) -> impl Iterator<Item = (Digest, &TokenInfo)> {

@@ -35,6 +35,7 @@ use super::secrets::Secrets;
 use super::table::{Item, Stored, Table};
 use crate::command::{NewDeployment, Placement, RetireAgent};
 use crate::limits::{ROLE_AGENTS_MAX, check_agent, check_name};
+use crate::stores::{Store, Usage};
 
 /// The reason with which a replica retires when its deployment no longer needs it.
 pub const REPLICA_STOPPED: &str = "its deployment stopped it";
@@ -102,6 +103,10 @@ pub fn check_deployment(id: &DeploymentName, spec: &DeploymentSpec) -> Result<()
     check_variables(&spec.env, &spec.secrets)?;
     spec.check_instance_settings()?;
     check_swarms(&spec.swarms)
+}
+
+const fn fixed_count(replicas: Replicas) -> u32 {
+    if let Replicas::Count(count) = replicas { count } else { 0 }
 }
 
 /// Clears a deployment's variables, arguments and mounts, for a worker node that may not see them.
@@ -204,13 +209,20 @@ impl Deployments {
         found.ok_or_else(|| RequestError::NotFound(format!("deployment {id}")))
     }
 
+    pub(crate) fn usage(&self) -> [Usage; 2] {
+        let replicas: u32 = self.iter().map(|it| fixed_count(it.spec.replicas)).sum();
+        [
+            Store::Deployments.usage(self.iter().count(), DEPLOYMENTS_MAX),
+            Store::Replicas.usage(replicas, TOTAL_REPLICAS_MAX),
+        ]
+    }
+
     fn check_capacity(&self, id: &DeploymentName, replicas: Replicas) -> Result<(), RequestError> {
-        let count = |replicas| if let Replicas::Count(count) = replicas { count } else { 0 };
         let others = || self.iter().filter(|other| other.id != *id);
-        let total: u32 = others().map(|other| count(other.spec.replicas)).sum();
+        let total: u32 = others().map(|other| fixed_count(other.spec.replicas)).sum();
         let what = if others().count() >= DEPLOYMENTS_MAX {
             format!("the list of deployments ({DEPLOYMENTS_MAX} at most)")
-        } else if total + count(replicas) > TOTAL_REPLICAS_MAX {
+        } else if total + fixed_count(replicas) > TOTAL_REPLICAS_MAX {
             format!("the list of replicas ({TOTAL_REPLICAS_MAX} at most)")
         } else {
             return Ok(());

@@ -15,6 +15,7 @@ use quorate_types::{Digest, RequestError};
 
 use super::table::{Item, Stored, Table};
 use crate::limits::check_name;
+use crate::stores::{Store, Usage};
 
 /// Trusted publishers: the people and teams whose plugins a cluster runs.
 const PUBLISHERS_MAX: usize = 64;
@@ -185,6 +186,13 @@ impl Registry {
             newest: self.newest.values().map(Arc::as_ref).cloned().collect(),
             in_canary,
         }
+    }
+
+    pub(crate) fn usage(&self) -> [Usage; 2] {
+        [
+            Store::Plugins.usage(self.releases.len(), RELEASES_MAX),
+            Store::Publishers.usage(self.publishers.len(), PUBLISHERS_MAX),
+        ]
     }
 
     pub(crate) fn releases(&self) -> impl Iterator<Item = &Release> {

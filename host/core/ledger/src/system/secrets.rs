@@ -16,6 +16,7 @@ use super::table::{Item, Stored, Table};
 use crate::command::Reencrypted;
 use crate::limits::check_name;
 use crate::outcome::{Outcome, StepResult};
+use crate::stores::{Store, Usage};
 
 /// Secrets in a cluster, which take at most 32 MiB on each server. Further ones are refused.
 const SECRETS_MAX: usize = 2048;
@@ -32,6 +33,10 @@ impl Secrets {
 
     pub(super) fn table(&self) -> &dyn Stored {
         &self.records
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        Store::Secrets.usage(self.records.len(), SECRETS_MAX)
     }
 
     pub(crate) fn get(&self, id: &ScopedName) -> Option<&Secret> {

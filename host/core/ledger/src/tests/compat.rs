@@ -14,7 +14,7 @@ use quorate_types::kv::KvRequest;
 use quorate_types::plugin::PluginOrigin;
 use quorate_types::recovery::{Loss, NextAttempt, TaskSelector};
 use quorate_types::rotation::{RotationStep, SecretId};
-use quorate_types::service::{Erasure, PackRewrite};
+use quorate_types::service::{Erasure, PackRewrite, SessionPack, SessionPart, Span};
 use quorate_types::view::Submitted;
 use quorate_types::{RequestError, Submission, cbor};
 
@@ -237,6 +237,9 @@ fn shard_commands() -> Samples<ShardCommand> {
         "retry-paused" => RetryPaused(TaskSelector::Id(task())),
         "cancel-with-outcome" => CancelWithOutcome(TaskSelector::Id(task()), 1500),
         "stop-turn" => StopTurn(session_id(), task(), true),
+        "use-disk" => UseDisk,
+        "adopt-session-pack" => AdoptSessionPack(session_pack()),
+        "thaw-state" => ThawState(session_id(), vec![("key".to_owned(), "value".into())]),
         "submit-turns" => SubmitTasks(crate::TaskBatch::group(vec![turn()])),
         "write-with-events" => WriteWithNotes(sending_write()),
         "finish-turn" => Finish { namespace: None, attempts: vec![(end_of_turn(), None)] },
@@ -381,6 +384,7 @@ fn log_commands_match_frozen_samples() {
             unused_blobs: vec![0, 2],
             filter: "filter".into(),
         })),
+        "erase-session-pack" => Erase(Erasure::SessionPack(session_pack())),
         "claim-key" => ClaimKey(idempotency()),
         "record-key" => RecordKey(idempotency(), "answer".into()),
     ));
@@ -433,4 +437,10 @@ fn delay_marks_match_frozen_samples() {
     });
     let decode = |bytes: &[u8]| cbor::decode(bytes, bytes.len()).expect("a recovery state");
     check("delay-marks", &states, cbor::encode, decode);
+}
+
+fn session_pack() -> SessionPack {
+    let spans = [Span::State("a".to_owned(), "z".to_owned()), Span::Events(1, 999_999)];
+    let parts = spans.map(|span| (SessionPart { session: session_id(), span, checksum: 7 }, 100));
+    SessionPack { digest: DIGEST, parts: parts.into() }
 }

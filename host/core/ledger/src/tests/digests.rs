@@ -193,8 +193,12 @@ fn members_and_reservations_affect_digest() {
         let world = seeded(&[1, 2]);
         let last = world.ledger.index();
         let members = vec![member(1), member(2)];
-        let reset =
-            GenerationReset { members, max_node_id: NodeId(max_node_id), reason: "x".to_owned() };
+        let reset = GenerationReset {
+            members,
+            max_node_id: NodeId(max_node_id),
+            reason: "x".to_owned(),
+            feature_level: 26,
+        };
         world.ledger.reset_generation(last, &reset).system.sum()
     };
     let sums = [

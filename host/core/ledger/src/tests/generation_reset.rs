@@ -12,7 +12,12 @@ use crate::{Command, Ledger, Outcome, ShardCommand, SystemCommand};
 
 fn reset(ids: &[u64], max_node_id: u64) -> GenerationReset {
     let members = ids.iter().copied().map(member).collect();
-    GenerationReset { members, max_node_id: NodeId(max_node_id), reason: "restored".to_owned() }
+    GenerationReset {
+        members,
+        max_node_id: NodeId(max_node_id),
+        reason: "restored".to_owned(),
+        feature_level: 26,
+    }
 }
 
 fn keys(operations: Vec<KvOperation>) -> ShardCommand {

@@ -373,3 +373,13 @@ fn lock_tried_once_leaves_no_waiter() {
         matches!(groups.views().kv_read(&read), Ok(KvReadResult::Lock(lock, _)) if lock.waiting.is_empty())
     );
 }
+
+#[test]
+fn every_store_has_one_gauge() {
+    let views = super::fixture::World::newest().views();
+    let mut names: Vec<_> = views.store_gauges(100).iter().map(|gauge| gauge.name).collect();
+    let mut all: Vec<_> = crate::Store::ALL.iter().map(|store| store.name()).collect();
+    names.sort_unstable();
+    all.sort_unstable();
+    assert_eq!(names, all);
+}

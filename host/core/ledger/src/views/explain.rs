@@ -209,12 +209,14 @@ fn running_steps(shard: &Ledger, task: &Task, now: Time) -> Option<String> {
     (!described.is_empty()).then(|| described.join("; "))
 }
 
-/// Explains the wait of a turn that is not its session's current one.
+/// Explains the wait of a turn that is not its session's current one, or whose state is on disk.
 fn line_reason(shard: &Ledger, task: &Task, now: Time) -> Option<String> {
     let id = task.spec.session().filter(|_id| task.is_suspended())?;
     let (due, _turn) = place_of(task, shard.clock_offset());
     match shard.shard.sessions().get(id)?.current {
-        Some(current) if current == task.id => None,
+        Some(current) if current == task.id => shard.shard.sessions().is_cold(id).then(|| {
+            format!("it waits for the state of session `{id}` to be read from disk; if that lasts, run `quorate doctor`")
+        }),
         Some(current) if due <= now => {
             Some(format!("it waits in the line of session `{id}`, whose current turn is {current}"))
         }

@@ -27,8 +27,8 @@ const STAGE_GRACE: Duration = Duration::from_secs(5);
 const EVICTIONS_REPORTED: Duration = Duration::from_secs(3600);
 
 impl Views {
-    /// The work that cannot proceed at civil time `now`.
-    pub fn stuck_work(&self, now: Time) -> StuckWork {
+    /// The work that cannot proceed at civil time `now`. `archived_max` is the limit of the archive.
+    pub fn stuck_work(&self, now: Time, archived_max: u64) -> StuckWork {
         let [unserved, stalled] = self.stuck_queues(now);
         StuckWork {
             unserved,
@@ -39,6 +39,7 @@ impl Views {
             evictions: self.evictions().filter(|it| now < it.last + EVICTIONS_REPORTED),
             full: self.shards().flat_map(|shard| reached_limits(shard)).take(LISTED_MAX).collect(),
             paused_runs: self.paused_runs(),
+            stores: self.full_stores(archived_max).into_iter().take(LISTED_MAX).collect(),
         }
     }
 

@@ -194,4 +194,7 @@ pub const FEATURE_LEVEL_PAUSES: u32 = 27;
 /// The level that adds subscriptions, the frames of a proxy, and streamed bodies of requests.
 pub const FEATURE_LEVEL_STREAMS: u32 = 27;
 
+/// The level from which the state and the events of idle sessions move to disk.
+pub const FEATURE_LEVEL_SESSION_PACKS: u32 = 27;
+
 pub use super::error::legacy::NEEDS_UPGRADE;

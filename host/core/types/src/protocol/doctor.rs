@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::base::tolerant::tolerant_in_responses;
-use crate::id::{Digest, NodeId, TaskId};
+use crate::id::{Digest, GroupId, NodeId, TaskId};
 use crate::queue::ScopedName;
 use crate::rotation::SecretReport;
 use crate::time::Time;
@@ -218,6 +218,30 @@ pub struct StuckWork {
     /// The namespaces that have paused runs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paused_runs: Vec<PausedRuns>,
+    /// The stores and caps that are nearly full.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stores: Vec<FullStore>,
+}
+
+/// A store, or a namespace's cap, that is nearly full.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FullStore {
+    /// The group that has the store.
+    pub group: GroupId,
+    /// The store's label in the metrics. It ends in `bytes` if the amounts are bytes.
+    pub name: String,
+    /// The store in words.
+    pub what: String,
+    /// Whether this is a cap of `namespace`.
+    pub is_cap: bool,
+    /// The amount in use.
+    pub used: u64,
+    /// The limit.
+    pub limit: u64,
+    /// The namespace that uses the most.
+    pub namespace: Option<String>,
+    /// The way to free space.
+    pub repair: String,
 }
 
 /// The paused runs of one namespace.

@@ -119,6 +119,10 @@ pub struct Bugs {
     pub pack_incomplete: bool,
     /// ledger: a pack's filter covers only its first task.
     pub pack_filter_incomplete: bool,
+    /// ledger: a stub replaces a session's state that has changed since its pack was written.
+    pub newer_value_replaced: bool,
+    /// ledger: the packs of sessions do not count as referenced.
+    pub used_pack_freed: bool,
     /// ledger: the state digest is not updated when a task changes.
     pub digest_stale: bool,
     /// ledger: restoring a snapshot loses the tasks' idempotency keys.

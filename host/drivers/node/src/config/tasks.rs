@@ -1,4 +1,4 @@
-//! The limits on unfinished and completed tasks.
+//! The limits on unfinished tasks, and on the data that can move to disk.
 
 use quorate_kernel::ArchiveLimits;
 use quorate_ledger::TaskLimits;
@@ -22,6 +22,10 @@ pub(super) const fn archived_default() -> u64 {
     ArchiveLimits::DEFAULT.tasks_max
 }
 
+pub(super) const fn sessions_bytes_default() -> u64 {
+    ArchiveLimits::DEFAULT.session_bytes
+}
+
 /// Reads a size whose bare unit is MiB, as bytes.
 pub(super) fn mib_as_bytes<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
     super::values::mib_as_bytes(input).map(|bytes| u64::try_from(bytes).unwrap_or(u64::MAX))
@@ -39,6 +43,7 @@ impl NodeConfig {
         ArchiveLimits {
             memory_bytes: self.cluster.completed_tasks_bytes,
             tasks_max: self.cluster.archived_tasks_max,
+            session_bytes: self.cluster.sessions_bytes,
         }
     }
 
@@ -48,7 +53,10 @@ impl NodeConfig {
     }
 
     pub(crate) fn custom_archive_limits(&self) -> Option<ArchiveLimits> {
-        Some(self.archive_limits()).filter(|limits| *limits != ArchiveLimits::DEFAULT)
+        // Each leader applies its own limit for sessions, so the servers need not agree on it.
+        let session_bytes = ArchiveLimits::DEFAULT.session_bytes;
+        Some(ArchiveLimits { session_bytes, ..self.archive_limits() })
+            .filter(|limits| *limits != ArchiveLimits::DEFAULT)
     }
 
     pub(super) fn check_task_limits(&self) -> Result<(), String> {
@@ -61,6 +69,9 @@ impl NodeConfig {
             "cluster.completed_tasks_mib must be from 1 KiB to 128 MiB"
         } else if self.cluster.archived_tasks_max == 0 {
             "cluster.archived_tasks_max must be at least 1"
+        } else if !(1 << 10..=128 << 20).contains(&self.cluster.sessions_bytes) {
+            // Sessions must begin to move well before their events reach the shard's 256 MiB.
+            "cluster.sessions_mib must be from 1 KiB to 128 MiB"
         } else {
             return Ok(());
         };

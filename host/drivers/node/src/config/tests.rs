@@ -144,6 +144,7 @@ fn every_numeric_key_is_a_count_or_takes_the_shared_grammar() {
         ("_ms", ["45000", "'45000'", "'0m45s'", "'45 s'", "'0.75m'"]),
         ("_s", ["90", "'90'", "'1m30s'", "'90000ms'", "'1.5m'"]),
         ("completed_tasks_mib", ["96", "'96'", "'96MiB'", "'0.09375 GiB'", "'100663296B'"]),
+        ("sessions_mib", ["96", "'96'", "'96MiB'", "'0.09375 GiB'", "'100663296B'"]),
         ("_mib", ["1536", "'1536'", "'1536MiB'", "'1.5 GiB'", "'1610612736B'"]),
         ("_bytes", ["1536", "'1536'", "'1536B'", "'1.5 KiB'", "'1.536kB'"]),
     ];
@@ -450,7 +451,13 @@ fn task_limits_admit_a_million_by_default_and_are_never_zero() {
     assert_eq!(parsed(&with("cluster", "open_tasks_max", "5")).task_limits().open_max, 5);
     let large = parsed(&with("cluster", "open_tasks_mib", "'8GiB'"));
     assert_eq!(large.task_limits().open_bytes_max, 8 << 30);
-    for key in ["open_tasks_max", "open_tasks_mib", "completed_tasks_mib", "archived_tasks_max"] {
+    for key in [
+        "open_tasks_max",
+        "open_tasks_mib",
+        "completed_tasks_mib",
+        "archived_tasks_max",
+        "sessions_mib",
+    ] {
         assert!(refused(&with("cluster", key, "0")).contains(key));
     }
 }

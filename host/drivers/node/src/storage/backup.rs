@@ -101,7 +101,7 @@ fn inspect(source: &mut dyn Read, file: Option<&Path>) -> Result<BackupReport, B
     let count = u64::try_from(present.len()).unwrap_or(u64::MAX);
     let found = match packs.intersection(&wanted).count() {
         0 => blobs(&head, count, &wanted, named.len()),
-        lost => Err(format!("{lost} packs of completed tasks are missing: {NO_COPY}")),
+        lost => Err(format!("{lost} packs of completed tasks or sessions are missing: {NO_COPY}")),
     };
     checks.push(Check::of(BLOBS, found));
 

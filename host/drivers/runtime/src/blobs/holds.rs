@@ -14,13 +14,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct Holds<I> {
     last_number: u64,
     open: BTreeSet<u64>,
+    /// The open holds that are those of backups.
+    backups: BTreeSet<u64>,
     /// The latest time until which a hold lasts after it was dropped.
     until: Option<I>,
 }
 
 impl<I> Default for Holds<I> {
     fn default() -> Self {
-        Self { last_number: 0, open: BTreeSet::new(), until: None }
+        Self { last_number: 0, open: BTreeSet::new(), backups: BTreeSet::new(), until: None }
+    }
+}
+
+impl<I> Holds<I> {
+    pub(super) fn has_backup(&self) -> bool {
+        !self.backups.is_empty()
     }
 }
 
@@ -34,6 +42,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Drop for Hold<RT, D, W> {
     fn drop(&mut self) {
         let holds = &mut self.exchange.lock().holds;
         holds.open.remove(&self.number);
+        holds.backups.remove(&self.number);
     }
 }
 
@@ -51,6 +60,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         holds.last_number += 1;
         holds.open.insert(holds.last_number);
         Hold { exchange: self.clone(), number: holds.last_number }
+    }
+
+    /// A hold that also keeps this server from deleting old versions of sessions.
+    pub(crate) fn hold_for_backup(&self) -> Hold<RT, D, W> {
+        let hold = self.hold();
+        self.lock().holds.backups.insert(hold.number);
+        hold
     }
 
     /// Waits until the holds that exist now have ended.

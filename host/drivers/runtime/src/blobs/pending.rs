@@ -171,6 +171,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
                 tracing::warn!(%error, "cannot update the marks of pending uploads");
             }
             has_failed = stepped.is_err();
+
+            self.step_old_versions(groups.views()).await;
             RT::sleep(STEP_INTERVAL).await;
         }
     }
@@ -226,12 +228,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     }
 
     /// Passes the references of new entries to the marks.
-    fn unmark_used(&self) {
+    pub(super) fn unmark_used(&self) {
         let Some(views) = self.groups().map(|groups| groups.views()) else { return };
         let state = &mut *self.lock();
         let Some(mut positions) = state.marking.seen.take() else { return };
         for (group, (ledger, seen)) in views.ledgers().zip(&mut positions).enumerate() {
             for used in ledger.blob_uses(*seen) {
+                state.old_versions.on_used(now::<RT>(), &used);
                 if used.kind.of_mentions().is_some() && state.marks.contains(&used.blob) {
                     state.marking.add_container_use(group, used);
                 }

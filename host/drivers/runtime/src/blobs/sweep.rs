@@ -1,4 +1,5 @@
-//! Deletes this node's unreferenced blobs for a compaction, without waiting for the grace period.
+//! Deletes this node's unreferenced blobs without waiting for the grace period: all of them for a
+//! compaction, or some [old versions](super::old_versions).
 //!
 //! A sweep selects the unreferenced blobs first. Storing a blob takes it out of the selection, and
 //! while a sweep exists, this node stores a blob again before it accepts a reference to it. So once
@@ -72,6 +73,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Sweep<RT, D, W> {
             selected.extend(blobs);
         }
         Ok(selected)
+    }
+
+    /// Selects old versions of sessions.
+    pub(crate) fn select_only(&self, blobs: &[Digest]) {
+        self.exchange.lock().selections.entry(self.number).or_default().extend(blobs);
     }
 
     /// Takes the pending uploads out of the selection. Returns `None` if too few voters answer.

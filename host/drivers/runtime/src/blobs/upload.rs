@@ -19,6 +19,7 @@ use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::{Digest, Disk, GroupId, Network, NodeId, RequestError};
 
 use super::frame::{Frame, Precedents};
+use super::old_versions::SHORT_AGE_MIN;
 use super::peers::{Protocol, has_majority};
 use super::{BlobExchange, REQUEST_TIMEOUT, WHOLE_BYTES_MAX, now, to_u64, unavailable};
 
@@ -44,8 +45,8 @@ pub(super) struct Uploads<I> {
     /// The content of each blob in flight, with the number of its uploads. Peers pull from here, so
     /// they need not wait for this node's disk.
     in_flight: BTreeMap<Digest, (Bytes, usize)>,
-    /// The size of each recent blob.
-    recent: BTreeMap<Digest, u64>,
+    /// The size of each recent blob, and the time of its latest upload.
+    recent: BTreeMap<Digest, (u64, I)>,
     recent_order: VecDeque<(I, Digest)>,
     /// The id of the latest upload. Each process starts at a random number.
     last_id: u64,
@@ -90,7 +91,7 @@ impl<I: Instant> Uploads<I> {
     }
 
     fn remember(&mut self, now: I, blob: &VerifiedBlob) {
-        if self.recent.insert(blob.digest(), blob.size()).is_none() {
+        if self.recent.insert(blob.digest(), (blob.size(), now)).is_none() {
             self.recent_order.push_back((now, blob.digest()));
         }
         self.expire(now);
@@ -101,9 +102,10 @@ impl<I: Instant> Uploads<I> {
         self.recent_order.clear();
     }
 
-    fn recent_size(&mut self, now: I, digest: &Digest) -> Option<u64> {
+    /// The size of a recent blob, and the time since its latest upload.
+    fn recent(&mut self, now: I, digest: &Digest) -> Option<(u64, Duration)> {
         self.expire(now);
-        self.recent.get(digest).copied()
+        self.recent.get(digest).map(|(size, at)| (*size, now.saturating_duration_since(*at)))
     }
 
     fn expire(&mut self, now: I) {
@@ -218,13 +220,28 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     }
 
     async fn make_durable(&self, digest: Digest) -> Result<u64, RequestError> {
-        // Only storing a blob takes it out of the servers' sweeps.
-        let must_store = self.is_sweeping();
-        let recent = self.lock().uploads.recent_size(now::<RT>(), &digest);
+        // Only storing a blob takes it out of the servers' sweeps. A value of a session's state
+        // can become an old version, and be swept, before the caller has committed its reference.
+        self.unmark_used();
+        let is_marked = self.is_marked(&digest);
+        let is_version = !is_marked && self.lock().old_versions.contains(&digest);
+        let must_store = self.is_sweeping() || is_version;
+
         // A compaction that went on without this server may have deleted an upload that was used.
+        // A worker node has no marks, and relies on the age that any old version must reach.
         let is_worker = self.lock().peers.is_worker(self.0.node);
-        let is_safe = is_worker || self.is_marked(&digest) || self.is_referenced(&digest);
-        if let Some(size) = recent.filter(|_size| is_safe && !must_store) {
+        let is_safe = |age| {
+            if is_worker {
+                age < SHORT_AGE_MIN / 2
+            } else {
+                is_marked || self.is_referenced(&digest)
+            }
+        };
+        let recent = self.lock().uploads.recent(now::<RT>(), &digest);
+        if let Some((size, age)) = recent
+            && is_safe(age)
+            && !must_store
+        {
             return Ok(size);
         }
 

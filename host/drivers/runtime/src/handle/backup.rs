@@ -82,7 +82,7 @@ pub(crate) struct Backup<RT: AsyncRuntime, D: Disk, W: Network> {
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
     pub(crate) fn new(handle: Handle<RT, D, W>, with_blobs: bool) -> Self {
-        Self { _hold: handle.blobs().hold(), handle, with_blobs, stage: Stage::Header }
+        Self { _hold: handle.blobs().hold_for_backup(), handle, with_blobs, stage: Stage::Header }
     }
 
     async fn next_chunk(&mut self) -> Option<Result<Bytes, RequestError>> {

@@ -1,6 +1,6 @@
 //! Coordinates a compaction, which erases deleted data from every node.
 //!
-//! 1. `packs` rewrites the packs that have lost tasks, which releases the old files and their blobs.
+//! 1. `packs` rewrites the packs that have lost records, which releases the old files and their blobs.
 //! 2. Every node selects its unreferenced blobs, and then waits for the work that may rely on them.
 //! 3. Log entries erase the watch history and the data in recorded responses.
 //! 4. Every node deletes its selection, replaces its snapshots and erases its log.
@@ -86,6 +86,7 @@ pub(super) async fn coordinate<RT: AsyncRuntime, D: Disk, W: Network>(
 ) -> Result<Compaction, RequestError> {
     let start = current_state(&handle).await?;
     let nodes = members(&start).into_iter().map(|node| (node, NodeCompaction::new(node))).collect();
+    let has_session_packs = start.shards().any(|shard| shard.sessions_use_disk());
     let erasures = run_blocking::<RT, Vec<_>>(move || {
         let of_group = |group, erasures: Vec<_>| erasures.into_iter().map(move |it| (group, it));
         start.ledgers().flat_map(|ledger| of_group(ledger.group(), ledger.erasures())).collect()
@@ -93,6 +94,9 @@ pub(super) async fn coordinate<RT: AsyncRuntime, D: Disk, W: Network>(
     let erasures = erasures.await.map_err(|_stopped| stopping())?;
 
     let mut coordinator = Coordinator { handle: &handle, nodes };
+    if has_session_packs {
+        coordinator.await_packs().await;
+    }
     let mut packs = PackRewriter::default();
     packs.rewrite_unchecked(&handle).await?;
     coordinator.compact_nodes(erasures).await?;
@@ -125,6 +129,15 @@ struct Coordinator<'a, RT: AsyncRuntime, D: Disk, W: Network> {
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> Coordinator<'_, RT, D, W> {
+    /// Waits for the packs that are being written. One of sessions can have data that was removed,
+    /// and be unused again before any later listing.
+    async fn await_packs(&mut self) {
+        let run = self.handle.blobs().new_run_id((self.handle.parts().wall)());
+        for step in [Step::Select, Step::Drain, Step::End] {
+            self.take_step(run, step).await;
+        }
+    }
+
     async fn compact_nodes(
         &mut self,
         erasures: Vec<(GroupId, Erasure)>,

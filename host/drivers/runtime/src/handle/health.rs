@@ -5,6 +5,7 @@ use std::sync::Arc;
 use openraft_rt::AsyncRuntime;
 use quorate_kernel::SecretKeys;
 use quorate_kernel::{HealthGauges, Input};
+use quorate_ledger::StoreGauge;
 use quorate_types::doctor::{BlobFacts, DiskSpace, Resources, StuckWork};
 use quorate_types::metrics::Page;
 use quorate_types::rotation::SecretReport;
@@ -43,12 +44,15 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
             write_groups(page, "quorate_raft_voters", "Voters of the group.", voters);
             let help = "Voters that each group should have.";
             page.gauge("quorate_raft_voters_wanted", help, health.voters_wanted);
-            let help =
-                "Packs of archived tasks of which this server cannot get a valid copy, up to 100.";
+            let help = "Packs of tasks or sessions of which this server cannot get a valid copy, up to 100.";
             page.gauge("quorate_archive_packs_unreadable", help, health.unreadable_packs.len());
             write_blobs(page, health.blobs.as_ref());
             write_backup(page, self.parts.groups.view(GroupId::SYSTEM).last_backup());
-            write_work(page, &self.views().stuck_work(self.cluster_time((self.parts.wall)())));
+
+            let views = self.views();
+            let now = self.cluster_time((self.parts.wall)());
+            write_work(page, &views.stuck_work(now, health.archived_max));
+            write_stores(page, &views.store_gauges(health.archived_max));
         }
     }
 
@@ -108,4 +112,19 @@ fn write_work(page: &mut Page, work: &StuckWork) {
     page.gauge("quorate_deployments_waiting", help, waiting);
     let help = "Policy rollouts whose canary stage should have ended.";
     page.gauge("quorate_rollouts_overdue", help, work.rollouts.len());
+}
+
+fn write_stores(page: &mut Page, gauges: &[StoreGauge<'_>]) {
+    let groups: Vec<_> = gauges.iter().map(|gauge| gauge.group.to_string()).collect();
+    let of = |amount: fn(&StoreGauge<'_>) -> u64| {
+        groups.iter().zip(gauges).map(move |(group, gauge)| {
+            // Kubernetes gives every series a label `namespace` of its own.
+            let namespace = ("capped_namespace", gauge.namespace.unwrap_or_default());
+            ([("group", group.as_str()), ("store", gauge.name), namespace], amount(gauge))
+        })
+    };
+
+    let help = "The records or bytes in a store, or under a namespace's cap.";
+    page.gauges("quorate_store_used", help, of(|gauge| gauge.used));
+    page.gauges("quorate_store_limit", "The limit of quorate_store_used.", of(|gauge| gauge.limit));
 }

@@ -26,6 +26,8 @@ pub struct HealthGauges {
     pub voters: BTreeMap<GroupId, usize>,
     /// The number of voters that each group should have.
     pub voters_wanted: usize,
+    /// The number of tasks that a shard's archive may have.
+    pub archived_max: u64,
     /// The number of members that answer only through other members.
     pub links_cut: usize,
     /// The members that this node has lost while no leader can record that in the log.
@@ -81,6 +83,7 @@ impl Cluster {
             remote_leader: self.live_leader(cx, GroupId::SYSTEM).filter(|it| *it != cx.config.node),
             voters: voters.filter(|(_group, count)| *count > 0).collect(),
             voters_wanted: voters_wanted(cx),
+            archived_max: cx.config.archive.tasks_max,
             links_cut: relayed.len(),
             unrecorded_down: down,
             resources: self.health.gauges.resources.clone(),
@@ -107,7 +110,8 @@ impl Cluster {
             voters_wanted: voters_wanted(cx),
             // Ids are never reused, and the first server has id 1 unless its config says otherwise.
             is_alone: list.next_id() <= NodeId(2),
-            work: (!cx.is_worker()).then(|| cx.view.stuck_work(cx.cluster_time())),
+            work: (!cx.is_worker())
+                .then(|| cx.view.stuck_work(cx.cluster_time(), cx.config.archive.tasks_max)),
         }
     }
 

@@ -261,6 +261,7 @@ fn session_requests() -> Samples<SessionRequest> {
         |stream| EventQuery { stream, turn: Some(task()), after: 7, waits: true, consistency };
     variants!(SessionRequest;
         "search" => Search(listing.clone(), None, "ann".into(), consistency),
+        "current" => Current(session_id(), Consistency::Stale),
         "stop" => Stop { session: session_id(), turn: task(), is_operator: true },
         "list" => List(listing, Some("chat".into()), consistency),
         "get" => Get(session_id(), consistency),
@@ -669,6 +670,7 @@ fn node_facts() -> doctor::NodeFacts {
         evictions: None,
         full: Vec::new(),
         paused_runs: Vec::new(),
+        stores: Vec::new(),
     };
     doctor::NodeFacts {
         node: NODE,

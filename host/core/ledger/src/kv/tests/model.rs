@@ -79,7 +79,7 @@ impl Model {
                     self.responses.entry((client.0, *seq)).and_modify(|response| *response = None);
                 }
             }
-            Erasure::Pack(_) => {}
+            Erasure::Pack(_) | Erasure::SessionPack(_) => {}
         }
     }
 

@@ -159,7 +159,7 @@ fn commit_effects(
         let stateless = || RequestError::Invalid("only a turn of a session has state".to_owned());
         let session = task.spec.session().ok_or_else(stateless)?;
         cx.store.sessions().check_changes(session, &state, cx.kv)?;
-        changes.values().flatten().for_each(|value| cx.note_output(value));
+        changes.values().flatten().for_each(|value| cx.note_state(value));
         cx.store.change_state(session, state, cx.kv);
     }
     cx.store_events(task, &events, journals.seq(task.id));

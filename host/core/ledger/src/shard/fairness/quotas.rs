@@ -16,6 +16,7 @@ use quorate_types::{RequestError, Time};
 
 use crate::limits::{check_name, check_plain_name};
 use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
+use crate::stores::{Store, Usage};
 
 /// Quotas in the cluster, and in one namespace. More get `Full`.
 const QUOTAS_MAX: usize = 16_384;
@@ -320,6 +321,10 @@ impl QuotaTable {
         } else {
             self.by_namespace.insert(namespace.to_owned(), Arc::new(rules));
         }
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        Store::Quotas.usage(self.rules.len(), QUOTAS_MAX)
     }
 
     fn check_capacity(&self, new: &Rule, old: Option<&Rule>) -> Result<(), RequestError> {

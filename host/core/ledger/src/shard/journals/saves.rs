@@ -71,7 +71,7 @@ impl Journals {
 
     /// Stores a checked save, unless it is outdated.
     pub(super) fn save(&mut self, cx: &mut Ctx<'_>, task: TaskId, name: String, new: StateChanges) {
-        new.values().flatten().for_each(|value| cx.note_output(value));
+        new.values().flatten().for_each(|value| cx.note_state(value));
         if self.is_outdated(task, &name) {
             return;
         }

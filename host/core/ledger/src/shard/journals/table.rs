@@ -11,6 +11,7 @@ use quorate_types::{TaskId, Time};
 use super::records::{Entry, JournalSize, Parent, Record, Wait, Workflow};
 use crate::set_hash::SetHash;
 use crate::shard::shares::Shares;
+use crate::snapshot_parts::PartsBuilder;
 
 type EntryKey = (TaskId, Arc<str>);
 
@@ -188,6 +189,13 @@ impl Journals {
         let workflows = self.workflows.values().cloned().map(Record::Workflow);
         let entries = self.entries.values().cloned().map(Record::Entry);
         workflows.chain(entries).chain(self.waits.values().cloned().map(Record::Wait))
+    }
+
+    /// Like [`Self::records`], for a snapshot.
+    pub(crate) fn write_records(&self, out: &mut PartsBuilder) {
+        out.push_table(&self.workflows, |_task, workflow| Record::Workflow(Arc::clone(workflow)));
+        out.push_table(&self.entries, |_key, entry| Record::Entry(Arc::clone(entry)));
+        out.push_table(&self.waits, |_task, wait| Record::Wait(Arc::clone(wait)));
     }
 
     pub(crate) const fn sum(&self) -> SetHash {

@@ -35,11 +35,11 @@ pub enum PackError {
     Lacks(TaskId),
 }
 
-fn malformed(cause: impl ToString) -> PackError {
+pub(in crate::shard) fn malformed(cause: impl ToString) -> PackError {
     PackError::Malformed(cause.to_string())
 }
 
-fn length(bytes: usize) -> u32 {
+pub(in crate::shard) fn length(bytes: usize) -> u32 {
     u32::try_from(bytes).unwrap_or_else(|_| unreachable!("a pack has a few MiB, not {bytes} bytes"))
 }
 
@@ -107,10 +107,7 @@ pub(super) fn values((task, workflow): &Packed) -> impl Iterator<Item = &Payload
 }
 
 /// The digests that the inline values in a pack mention.
-///
-/// # Errors
-/// The content is not a pack that this binary can read.
-pub fn pack_mentions(content: &[u8]) -> Result<BTreeSet<Digest>, PackError> {
+pub(crate) fn task_pack_mentions(content: &[u8]) -> Result<BTreeSet<Digest>, PackError> {
     // Decoding costs far more than this search, and most records have no digest.
     let tasks = ids(content, |record| digit_runs(record).next().is_some())?;
     let mut found = BTreeSet::new();

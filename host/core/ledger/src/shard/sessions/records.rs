@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use quorate_types::session::SessionId;
 use quorate_types::{Payload, TaskId, Time};
 
-use crate::set_hash::{RecordHash, canonical};
+use crate::set_hash::{Canonical, HashWriter, RecordHash, canonical};
+use crate::shard::cold::PackRef;
 
 /// A turn's place in its line: the ledger time at which it is due, and then its id.
 pub(crate) type Place = (Time, TaskId);
@@ -26,8 +27,24 @@ pub(crate) struct Session {
     /// The latest ended turn that had an attempt.
     pub(crate) last_run: Option<Place>,
     pub(crate) ended_turns: u64,
+    /// These two include the state on disk.
     pub(crate) state_keys: u32,
     pub(crate) state_bytes: u64,
+    /// The parts of the state that are on disk. Absent below feature level 27.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) cold: Vec<ColdValues>,
+}
+
+/// The stub of a part of the state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ColdValues {
+    pub(crate) place: PackRef,
+    /// The lowest and the highest key.
+    pub(crate) first: Arc<str>,
+    pub(crate) last: Arc<str>,
+    pub(super) keys: u32,
+    pub(super) bytes: u64,
 }
 
 impl Session {
@@ -42,6 +59,7 @@ impl Session {
             ended_turns: 0,
             state_keys: 0,
             state_bytes: 0,
+            cold: Vec::new(),
         }
     }
 }
@@ -51,19 +69,36 @@ impl Session {
 pub(crate) enum SessionRecord {
     Session(Arc<Session>),
     Value(SessionId, Arc<str>, Arc<Payload>),
+    /// See [`super::Sessions::uses_disk`].
+    UsesDisk,
 }
 
-canonical!(Session {
-    id,
-    created,
-    active,
-    idle_ms,
-    current,
-    last_run,
-    ended_turns,
-    state_keys,
-    state_bytes
-});
+canonical!(ColdValues { place, first, last, keys, bytes });
+
+impl Canonical for Session {
+    fn write(&self, out: &mut HashWriter) {
+        let Self {
+            ref id,
+            created,
+            active,
+            idle_ms,
+            current,
+            last_run,
+            ended_turns,
+            state_keys,
+            state_bytes,
+            ref cold,
+        } = *self;
+        id.write(out);
+        (created, active, idle_ms).write(out);
+        (current, last_run, ended_turns).write(out);
+        (state_keys, state_bytes).write(out);
+        // Without stubs, the digest matches that of older feature levels.
+        if !cold.is_empty() {
+            cold.write(out);
+        }
+    }
+}
 
 impl SessionRecord {
     pub(super) fn hash(self) -> RecordHash {
@@ -72,6 +107,7 @@ impl SessionRecord {
             Self::Value(session, key, value) => {
                 RecordHash::of("session-value", &(session, key, value))
             }
+            Self::UsesDisk => RecordHash::of("sessions-use-disk", &true),
         }
     }
 }

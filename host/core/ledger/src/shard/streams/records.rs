@@ -10,6 +10,7 @@ use quorate_types::task_event::TaskEvent;
 use quorate_types::{TaskId, TaskState, Time};
 
 use crate::set_hash::{Canonical, HashWriter, RecordHash, canonical};
+use crate::shard::cold::PackRef;
 
 /// The offsets of one attempt. An event's offset is the start of the block plus its `seq`.
 pub(crate) const BLOCK: u64 = 1_000_000;
@@ -24,6 +25,8 @@ pub(crate) const fn block_at(offset: u64) -> u64 {
 
 /// The memory of a run and its index key. It decides eviction, so it changes only with a level.
 const RUN_OVERHEAD_BYTES: usize = 200;
+/// The same for a stub, which decides admission.
+const STUB_BYTES: u64 = 300;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -79,11 +82,6 @@ impl Stream {
         if let Retention::Session(ms) = self.retention { Some(ms) } else { None }
     }
 
-    /// The offset after which a reader gets what is kept of the turns that have not ended.
-    pub(crate) fn resume_offset(&self) -> u64 {
-        self.base.max(self.expired)
-    }
-
     pub(crate) fn stored_outside_steps(&self, task: TaskId) -> u64 {
         let (writer, count) = self.outside_steps;
         if writer == task { count } else { 0 }
@@ -94,7 +92,7 @@ impl Stream {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Run {
-    pub(super) stream: StreamId,
+    pub(crate) stream: StreamId,
     pub(crate) first: u64,
     pub(crate) task: TaskId,
     pub(crate) at: Time,
@@ -105,7 +103,24 @@ pub(crate) struct Run {
 #[serde(deny_unknown_fields)]
 pub(crate) enum Content {
     Data(Box<Packed>),
-    End { state: TaskState, error: Option<String> },
+    End {
+        state: TaskState,
+        error: Option<String>,
+    },
+    /// The runs of whole turns, which are on disk. `task` and `at` are those of the last.
+    Cold(Box<ColdRuns>),
+}
+
+/// The stub of a part of a session's stream.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ColdRuns {
+    pub(crate) place: PackRef,
+    pub(super) last: u64,
+    /// The size of the runs, which the limits still count.
+    pub(super) bytes: u64,
+    /// The lowest and the highest id among the turns.
+    pub(crate) tasks: [TaskId; 2],
 }
 
 /// The data of a run. A model's tokens have a few bytes each, so they share one buffer.
@@ -125,28 +140,38 @@ impl Run {
         match &self.content {
             Content::Data(packed) => self.first + packed.ends.len() as u64 - 1,
             Content::End { .. } => self.first,
+            Content::Cold(stub) => stub.last,
         }
+    }
+
+    pub(crate) fn stub(&self) -> Option<&ColdRuns> {
+        if let Content::Cold(stub) = &self.content { Some(stub) } else { None }
+    }
+
+    pub(in crate::shard) fn memory(&self) -> u64 {
+        self.stub().map_or_else(|| self.bytes(), |_stub| STUB_BYTES)
     }
 
     pub(super) fn bytes(&self) -> u64 {
         let content = match &self.content {
             Content::Data(packed) => packed.data.len() + size_of_val(packed.ends.as_slice()),
             Content::End { error, .. } => error.as_ref().map_or(0, String::len),
+            Content::Cold(stub) => return stub.bytes,
         };
         (RUN_OVERHEAD_BYTES + content) as u64
     }
 
-    /// The data of each event.
-    pub(super) fn data(&self) -> impl Iterator<Item = &[u8]> {
+    /// The data of each event that is in memory.
+    pub(in crate::shard) fn data(&self) -> impl Iterator<Item = &[u8]> {
         let (data, ends): (&[u8], &[u32]) = match &self.content {
             Content::Data(packed) => (&packed.data, &packed.ends),
-            Content::End { .. } => (&[], &[]),
+            Content::End { .. } | Content::Cold(_) => (&[], &[]),
         };
         let starts = std::iter::once(&0).chain(ends);
         starts.zip(ends).filter_map(move |(start, end)| data.get(*start as usize..*end as usize))
     }
 
-    /// The event at one of the run's offsets.
+    /// The event at one of the offsets of a run that is no stub.
     pub(crate) fn event(&self, offset: u64) -> TaskEvent {
         match &self.content {
             Content::Data(packed) => {
@@ -158,6 +183,7 @@ impl Run {
             Content::End { state, error } => {
                 TaskEvent::ended(offset, self.task, *state, error.clone())
             }
+            Content::Cold(_) => unreachable!("event {offset} of {:?} is on disk", self.stream),
         }
     }
 }
@@ -167,6 +193,8 @@ impl Run {
 pub(crate) enum StreamRecord {
     /// The `base` of the next new session, which is above every offset of a deleted one.
     Floor(u64),
+    /// See `restores`. Absent below feature level 27.
+    Boundaries(Vec<u64>),
     Stream(Arc<Stream>),
     Run(Arc<Run>),
 }
@@ -175,6 +203,7 @@ impl StreamRecord {
     pub(super) fn hash(&self) -> RecordHash {
         match self {
             Self::Floor(floor) => RecordHash::of("stream-floor", floor),
+            Self::Boundaries(boundaries) => RecordHash::of("stream-boundaries", boundaries),
             Self::Stream(stream) => RecordHash::of("stream", stream),
             Self::Run(run) => RecordHash::of("events", run),
         }
@@ -183,6 +212,7 @@ impl StreamRecord {
 
 canonical!(Stream { id, retention, base, expired, intact, bytes, outside_steps, last_outside });
 canonical!(Run { stream, first, task, at, content });
+canonical!(ColdRuns { place, last, bytes, tasks });
 canonical!(Packed { data, ends, journal_seq, outside_steps });
 
 impl Canonical for StreamId {
@@ -219,6 +249,10 @@ impl Canonical for Content {
             Self::End { state, error } => {
                 (1_u8, state.to_string()).write(out);
                 error.write(out);
+            }
+            Self::Cold(stub) => {
+                2_u8.write(out);
+                stub.write(out);
             }
         }
     }

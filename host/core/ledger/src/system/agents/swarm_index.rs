@@ -6,6 +6,7 @@ use quorate_types::recovery::Loss;
 use quorate_types::swarm::{SWARM_MEMBERS_MAX, SWARMS_MAX};
 use quorate_types::{AgentId, RequestError};
 
+use crate::stores::{Store, Usage};
 use crate::system::records::Agent;
 
 /// A namespace and the name of a swarm in it.
@@ -44,6 +45,10 @@ impl SwarmIndex {
 
     pub(in crate::system) fn is_member(&self, key: &SwarmKey, agent: AgentId) -> bool {
         self.get(key).is_some_and(|members| members.contains(&agent))
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        Store::Swarms.usage(self.0.len(), SWARMS_MAX)
     }
 
     pub(crate) fn names<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a str> {

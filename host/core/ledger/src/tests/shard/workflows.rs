@@ -2,6 +2,7 @@
 
 mod archive;
 mod blob_cap;
+mod cold;
 mod control;
 mod erasure;
 mod events;

@@ -118,8 +118,12 @@ fn ended_invitations_make_way_and_none_survives_a_restore() {
     assert!(matches!(world.refusal(invite("more", 1)), RequestError::Full { .. }));
     let more = world.wait(Duration::from_secs(60)).outcome(invite("more", 1));
     assert!(matches!(more, Outcome::Invitation(_)), "{more:?}");
-    let reset =
-        GenerationReset { members: vec![member(1)], max_node_id: N1, reason: "restored".into() };
+    let reset = GenerationReset {
+        members: vec![member(1)],
+        max_node_id: N1,
+        reason: "restored".into(),
+        feature_level: 26,
+    };
     let left = world.ledger.clone().reset_generation(world.ledger.index(), &reset).access_list();
     assert_eq!((left.tokens.len(), left.invitations.len()), (1, 0));
 }

@@ -179,7 +179,12 @@ fn generation_reset_drops_council() {
     let mut fixture = Fixture::open();
     fixture.decide(&takes(Some("one")));
     let reason = "restored".to_owned();
-    let reset = GenerationReset { members: vec![member(1)], max_node_id: NodeId(1), reason };
+    let reset = GenerationReset {
+        members: vec![member(1)],
+        max_node_id: NodeId(1),
+        reason,
+        feature_level: 26,
+    };
     let (last, before) = (fixture.world.ledger.index(), fixture.world.ledger.clone());
     fixture.world.ledger = before.reset_generation(last, &reset);
     assert_eq!(fixture.world.ledger.plugin_registry().council, None);

@@ -79,7 +79,7 @@ fn restore_forgets_the_rotation() {
     let mut world = World::newest();
     world.apply(start(1, 2));
     let (members, reason) = (vec![member(1)], "restored".to_owned());
-    let reset = GenerationReset { members, max_node_id: NodeId(1), reason };
+    let reset = GenerationReset { members, max_node_id: NodeId(1), reason, feature_level: 26 };
     let last = world.ledger.index();
     assert_eq!(world.ledger.reset_generation(last, &reset).rotation(), None);
 }

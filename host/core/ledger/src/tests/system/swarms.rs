@@ -150,6 +150,7 @@ fn entry_that_ends_a_leader_elects_the_next() {
         members: vec![member(1)],
         max_node_id: N2,
         reason: "restored".to_owned(),
+        feature_level: 26,
     };
     let restored = world.ledger.clone().reset_generation(world.ledger.index(), &reset);
     assert!(restored.swarm_leader("default", "s").is_none());

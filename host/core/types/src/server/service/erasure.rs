@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::SessionPack;
 use crate::id::{Digest, Index};
 use crate::kv::ClientId;
 
@@ -15,6 +16,8 @@ pub enum Erasure {
     Responses(Vec<(ClientId, u64)>),
     /// Replaces a pack's file.
     Pack(PackRewrite),
+    /// Moves the parts of a pack of sessions that are still in use to this new one.
+    SessionPack(SessionPack),
 }
 
 /// A new file for a pack, which has only the tasks that the pack still lists.

@@ -171,6 +171,8 @@ table! {
         Request::Session(SessionRequest::Stop { session, turn, is_operator }), Reply::TasksChanged(it) => it;
     session(id: SessionId, read: Consistency) -> SessionView =
         Request::Session(SessionRequest::Get(id, read)), Reply::Session(it) => *it;
+    current_turn(id: SessionId, read: Consistency) -> SessionView =
+        Request::Session(SessionRequest::Current(id, read)), Reply::Session(it) => *it;
     session_state(id: SessionId, query: StateQuery, read: Consistency) -> StatePage =
         Request::Session(SessionRequest::State(id, query, read)), Reply::SessionState(it) => it;
     turn_state(task: TaskId, token: Token, query: StateQuery, read: Consistency) -> StatePage =

@@ -167,7 +167,7 @@ impl Check<'_> {
                 self.namespace(&listing.namespace),
             // The ledger refuses a task that is no turn of this session.
             Request::Session(SessionRequest::Stop { session, .. }) => self.namespace(session.namespace()),
-            Request::Session(SessionRequest::Get(id, _) | SessionRequest::State(id, ..) | SessionRequest::Configure(id, _)) =>
+            Request::Session(SessionRequest::Get(id, _) | SessionRequest::Current(id, _) | SessionRequest::State(id, ..) | SessionRequest::Configure(id, _)) =>
                 self.namespace(id.namespace()),
             Request::Session(SessionRequest::TurnState(task, ..)) => self.look_up([Task(*task)]),
             Request::Session(SessionRequest::Publish(publication)) => self.look_up([Task(publication.task)]),

@@ -46,6 +46,8 @@ pub enum SessionRequest {
         /// Whether the sender may also stop a turn whose handler does not pause on failure.
         is_operator: bool,
     },
+    /// Like `Get`, but never reads a disk, so it may lack turns that have ended.
+    Current(SessionId, Consistency),
 }
 
 /// The values that a read of the state returns.

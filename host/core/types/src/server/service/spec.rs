@@ -12,8 +12,9 @@ use crate::feature_level::{
     FEATURE_LEVEL_PAUSES as PAUSES, FEATURE_LEVEL_QUEUES as QUEUES, FEATURE_LEVEL_QUOTAS as QUOTAS,
     FEATURE_LEVEL_REPLAY as REPLAY, FEATURE_LEVEL_RESTRICTIONS as RESTRICTIONS,
     FEATURE_LEVEL_ROTATION as ROTATION, FEATURE_LEVEL_ROUTING as ROUTING,
-    FEATURE_LEVEL_SECRETS as SECRETS, FEATURE_LEVEL_SESSIONS as SESSIONS,
-    FEATURE_LEVEL_SETUP as SETUP, FEATURE_LEVEL_STREAMS as STREAMS, FEATURE_LEVEL_SWARMS as SWARMS,
+    FEATURE_LEVEL_SECRETS as SECRETS, FEATURE_LEVEL_SESSION_PACKS as SESSION_PACKS,
+    FEATURE_LEVEL_SESSIONS as SESSIONS, FEATURE_LEVEL_SETUP as SETUP,
+    FEATURE_LEVEL_STREAMS as STREAMS, FEATURE_LEVEL_SWARMS as SWARMS,
     FEATURE_LEVEL_TASK_SEARCH as TASK_SEARCH, FEATURE_LEVEL_TREE_REMOVAL as TREE_REMOVAL,
     FEATURE_LEVEL_WORKERS as WORKERS, FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
 };
@@ -123,6 +124,7 @@ impl Request {
             Self::Session(SessionRequest::Configure(..)) => op("a session", SESSIONS, WORKER, UNAUDITED, Command),
             Self::Session(SessionRequest::Remove { .. }) =>
                 op("removing a session", SESSIONS, OPERATOR, UNAUDITED, Command),
+            Self::Session(SessionRequest::Current(..)) => op("a session", SESSION_PACKS, VIEWER, UNAUDITED, Read(Server)),
             Self::Session(SessionRequest::Search(..)) =>
                 op("searching sessions", PAUSES, VIEWER, UNAUDITED, Read(Server)),
             Self::Session(SessionRequest::Stop { is_operator: false, .. }) =>

@@ -120,7 +120,9 @@ fn packs(NodeFacts { node, unreadable_packs, .. }: &NodeFacts) -> Option<Finding
     let (first, count) = (unreadable_packs.first()?.short(), unreadable_packs.len());
     Some(Finding::new(
         "archive-unreadable",
-        format!("{node} cannot get a valid copy of {count} of the packs that hold completed tasks"),
+        format!(
+            "{node} cannot get a valid copy of {count} of the packs that hold completed tasks or sessions"
+        ),
         format!("its copy of pack {first} is missing or corrupt, and it could not store a peer's"),
         "start the servers that are down, and free disk space; if no server has the pack, upload a \
          copy of its file with `quorate blob put FILE`",

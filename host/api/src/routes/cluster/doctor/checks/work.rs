@@ -1,8 +1,8 @@
 //! Checks of queues, deployments, rollouts and policies.
 
 use quorate_types::doctor::{
-    Evictions, Finding, PausedRuns, ReachedLimit, SLOT_LOADING, StuckDeployment, StuckQueue,
-    StuckRollout, StuckWork,
+    Evictions, Finding, FullStore, PausedRuns, ReachedLimit, SLOT_LOADING, StuckDeployment,
+    StuckQueue, StuckRollout, StuckWork,
 };
 use quorate_types::queue::ScopedName;
 use quorate_types::task::NAMESPACE_DEFAULT;
@@ -14,6 +14,7 @@ pub(super) fn check(work: &StuckWork) -> impl Iterator<Item = Finding> {
     let queues = work.unserved.iter().map(unserved).chain(work.stalled.iter().map(stalled));
     queues
         .chain(work.full.iter().map(limit))
+        .chain(work.stores.iter().map(store))
         .chain(work.paused.iter().map(paused))
         .chain(work.paused_runs.iter().map(paused_runs))
         .chain(work.deployments.iter().map(deployment))
@@ -73,6 +74,22 @@ fn limit(ReachedLimit { subject, reason, task }: &ReachedLimit) -> Finding {
          waiting tasks go on by themselves"
     );
     Finding::new("limit-reached", format!("{subject} has reached a limit"), reason, repair)
+}
+
+fn store(full: &FullStore) -> Finding {
+    let FullStore { group, name, what, is_cap, used, limit, namespace, repair } = full;
+    let percent = used.saturating_mul(100) / limit.max(&1);
+    let summary = format!("{what} of group {group} is {percent} % full");
+
+    let unit = if name.ends_with("bytes") { " bytes" } else { "" };
+    let user = match namespace {
+        Some(namespace) if *is_cap => format!(" by namespace `{namespace}`"),
+        Some(namespace) => format!(", most of them by namespace `{namespace}`"),
+        None => String::new(),
+    };
+    let cause = format!("{used} of {limit}{unit} are used{user}");
+    // A cap that stops work is also reported as `limit-reached`.
+    Finding::new("store-nearly-full", summary, cause, repair).notice_if(*is_cap)
 }
 
 fn paused(queue: &ScopedName) -> Finding {

@@ -7,7 +7,8 @@ use quorate_types::task_event::{EventDrop, EventsPublished, NewEvent, TaskEvent,
 
 use super::sessions::session;
 use super::*;
-use crate::LiveEvents;
+use crate::tests::fixture::{N1, member};
+use crate::{FEATURE_LEVEL_SUPPORTED, GenerationReset, LiveEvents};
 
 /// The events with these numbers. Each has its number as its data.
 fn events(seqs: &[u32], in_step: bool) -> Vec<NewEvent> {
@@ -225,4 +226,52 @@ fn expiry_does_not_hide_a_drop() {
     run.sweep_after(1);
 
     assert_eq!(reader.read(&run, None), "1 cancelled");
+}
+
+#[test]
+fn offset_from_a_history_that_a_restore_has_lost_is_refused() {
+    let mut run = Run::new();
+    let first = run.begin_turn("a");
+    run.end_with(first, &[1]);
+    let open = run.begin_turn("a");
+    run.store(adds(open, []), events(&[1], false));
+    let plain = run.begin();
+    let backup = run.ledger.clone();
+    let mut kept = Reader::of(StreamId::Session(session("a")));
+    kept.read(&run, None);
+
+    run.end_with(open, &[2, 3]);
+    run.end_with(plain, &[1]);
+    let newcomer = run.begin_turn("b");
+    run.end_with(newcomer, &[1]);
+    let streams =
+        [StreamId::Session(session("a")), StreamId::Session(session("b")), StreamId::Task(plain.0)];
+    let mut lost = streams.map(Reader::of);
+    lost.iter_mut().for_each(|reader| _ = reader.read(&run, None));
+
+    let reset = GenerationReset {
+        members: vec![member(1)],
+        max_node_id: N1,
+        reason: "restored".to_owned(),
+        feature_level: FEATURE_LEVEL_SUPPORTED,
+    };
+    run.ledger = backup.clone().reset_generation(backup.index(), &reset);
+    let index = run.ledger.index();
+    run.skip_to(index);
+    run.restart();
+    run.start(N1, 2);
+    run.worker = run.with_agent(&["work"]);
+
+    // A page that is loaded now still gets what the open turn had emitted.
+    let mut reloaded = Reader::of(StreamId::Session(session("a")));
+    reloaded.query.after = run.ledger.session(&session("a")).unwrap().offset;
+    assert_eq!(reloaded.read(&run, None), "1");
+
+    for id in [open.0, plain.0, run.submit(super::sessions::turn("b"))] {
+        let lease = run.lease(id);
+        run.end_with(lease, &[1, 2, 3, 4, 5]);
+    }
+    assert!(lost.iter().all(|reader| reader.is_expired(&run)));
+    assert_eq!(kept.read(&run, None), "1 completed 1 1 2 3 4 5 completed");
+    assert_eq!(Reader::of(StreamId::Task(plain.0)).read(&run, None), "1 2 3 4 5 completed");
 }

@@ -83,7 +83,7 @@ fn failing_run_pauses_after_ten_minutes_of_skipped_time_and_shows_its_step() {
     let failing = run.view(id).failing.expect("a step");
     assert_eq!((&*failing.step, failing.tries, &*failing.error), ("model", 2 * attempts, "503"));
     assert_eq!(run.ledger.journal(id, 0).unwrap().entries, []);
-    assert_eq!(run.views().stuck_work(run.ledger.time()).paused_runs[0].count, 1);
+    assert_eq!(run.views().stuck_work(run.ledger.time(), u64::MAX).paused_runs[0].count, 1);
     assert_eq!(run.views().queue("default", "default", run.ledger.time()).depth, 0);
 
     run.retry(id);

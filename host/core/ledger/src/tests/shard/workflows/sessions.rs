@@ -48,14 +48,17 @@ impl Run {
 
     pub(super) fn value(&self, name: &str) -> Option<Payload> {
         let page = self.ledger.session_state(&session(name), &StateQuery::Key("key".into()));
-        page?.values.remove("key")
+        match page {
+            Err(RequestError::NotFound(_)) => None,
+            page => page.unwrap().values.remove("key"),
+        }
     }
 
     pub(super) fn current(&self, name: &str) -> Option<TaskId> {
         self.ledger.session(&session(name))?.current
     }
 
-    fn assert_held_back(&mut self, id: TaskId) {
+    pub(super) fn assert_held_back(&mut self, id: TaskId) {
         let assignment = assignment(id, self.worker, Default::default());
         assert_eq!(
             self.try_assign(assignment),

@@ -29,7 +29,12 @@ fn listing(last: u64, members: &[u64]) -> Arc<Ledger> {
         ClusterMember { id, peer: name.clone(), address: name.clone(), name }
     };
     let members = members.iter().map(member).collect();
-    let reset = GenerationReset { members, max_node_id: NodeId(3), reason: String::new() };
+    let reset = GenerationReset {
+        members,
+        max_node_id: NodeId(3),
+        reason: String::new(),
+        feature_level: 26,
+    };
     let ledger = Ledger::for_group(ShardLayout::default(), GroupId::SYSTEM, &Faults::none());
     Arc::new(ledger.reset_generation(Index(last), &reset))
 }

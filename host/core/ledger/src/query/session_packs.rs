@@ -1,0 +1,104 @@
+//! The packs of sessions: the memory that they could free, and the work that they give the leader.
+
+use std::collections::BTreeSet;
+
+use quorate_types::Digest;
+use quorate_types::session::SessionId;
+
+use crate::ledger::Ledger;
+use crate::shard::cold::ColdPacks;
+use crate::shard::packs::{PackError, task_pack_mentions};
+use crate::shard::session_packs::{
+    SessionDraft, SessionDrafts, Source, is_session_pack, rewrite, session_pack_mentions,
+};
+use crate::stores::Usage;
+
+/// The digests that the inline values and the events in a pack of either kind mention.
+///
+/// # Errors
+/// The content is not a pack that this binary can read.
+pub fn pack_mentions(content: &[u8]) -> Result<BTreeSet<Digest>, PackError> {
+    if is_session_pack(content) {
+        session_pack_mentions(content)
+    } else {
+        task_pack_mentions(content)
+    }
+}
+
+impl Ledger {
+    const fn pack_source(&self) -> Source<'_> {
+        let shard = &self.shard;
+        Source { sessions: shard.sessions(), streams: shard.streams(), tasks: shard.tasks() }
+    }
+
+    pub(crate) const fn cold_packs(&self) -> [&ColdPacks; 2] {
+        [self.shard.sessions().packs(), self.shard.streams().packs()]
+    }
+
+    /// Whether `ShardCommand::UseDisk` is due: the sessions have passed `memory_max`, or the events
+    /// of tasks could soon displace theirs.
+    pub fn should_use_disk(&self, memory_max: u64) -> bool {
+        let Usage { used, limit, .. } = self.shard.streams().usage(false);
+        let is_short = self.session_memory() > memory_max || used > limit / 2;
+        is_short && !self.sessions_use_disk()
+    }
+
+    /// Whether the shard has applied `ShardCommand::UseDisk`.
+    pub const fn sessions_use_disk(&self) -> bool {
+        self.shard.sessions().uses_disk()
+    }
+
+    /// An estimate of the memory that moving sessions to disk could free at most, bytes.
+    pub const fn session_memory(&self) -> u64 {
+        self.pack_source().memory()
+    }
+
+    /// Writes packs of the sessions that have been idle for longest, so that three quarters of
+    /// `memory_max` remain.
+    pub fn draft_session_packs(&self, memory_max: u64) -> SessionDrafts {
+        self.pack_source().draft(memory_max)
+    }
+
+    /// The blobs that have state or events of sessions.
+    pub fn session_packs(&self) -> impl Iterator<Item = Digest> {
+        self.cold_packs().into_iter().flat_map(|packs| packs.live().keys()).copied()
+    }
+
+    /// The bytes of [`Self::session_packs`] that are in use.
+    pub fn session_disk_bytes(&self) -> u64 {
+        self.cold_packs().into_iter().map(ColdPacks::live_bytes).sum()
+    }
+
+    /// Those of [`Self::session_packs`] of which less than half is in use.
+    pub fn sparse_packs(&self) -> impl Iterator<Item = Digest> {
+        self.cold_packs().into_iter().flat_map(ColdPacks::sparse).copied()
+    }
+
+    /// The unused bytes in [`Self::sparse_packs`].
+    pub fn sparse_waste(&self) -> u64 {
+        self.cold_packs().into_iter().map(ColdPacks::wasted).sum()
+    }
+
+    /// Writes a pack of sessions again with only the parts that this state uses. Returns `None` if
+    /// that is all of them, or none.
+    ///
+    /// # Errors
+    /// The content is not a pack of sessions that this binary can read.
+    pub fn rewrite_session_pack(
+        &self,
+        pack: Digest,
+        content: &[u8],
+    ) -> Result<Option<SessionDraft>, PackError> {
+        rewrite(&self.pack_source(), pack, content)
+    }
+
+    /// The sessions whose current turn waits for state that is on disk, oldest turn first.
+    pub fn waking_sessions(&self) -> impl Iterator<Item = &SessionId> {
+        self.shard.sessions().waking()
+    }
+
+    /// Whether there is memory to bring a session's state back. Turns that end will make some.
+    pub fn may_thaw(&self, id: &SessionId) -> bool {
+        self.shard.sessions().may_thaw(id)
+    }
+}

@@ -1,0 +1,84 @@
+//! Keeps offsets unique when a cluster is restored from an earlier state.
+//!
+//! Readers may hold offsets from the history that was lost. So every stream that can still grow
+//! continues at a *boundary* far above all of those, and an offset between a stream's last event
+//! and that boundary is refused.
+
+use std::sync::Arc;
+
+use quorate_types::TaskId;
+use quorate_types::service::StreamId;
+
+use super::{BLOCK, Content, Stream, StreamRecord, Streams};
+
+/// More attempts and ended turns than a lost history can have had in one stream, with those of the
+/// deleted sessions before it. Offsets stay exact in JavaScript for 900 restores.
+const GAP: u64 = 10_000_000 * BLOCK;
+
+impl Streams {
+    /// Moves all streams to a new boundary, except those of tasks that have completed.
+    pub(in crate::shard) fn reset_generation(&mut self, is_completed: impl Fn(TaskId) -> bool) {
+        let bases = self.streams.values().map(|stream| stream.base);
+        let boundary = bases.fold(self.floor, u64::max) + GAP;
+
+        // The indexes depend on the boundaries, so they are built again.
+        let before = std::mem::take(self);
+        self.set_floor(boundary);
+        self.set_boundaries([before.boundaries.as_slice(), &[boundary]].concat());
+        for mut record in before.records() {
+            match &mut record {
+                StreamRecord::Floor(_) | StreamRecord::Boundaries(_) => continue,
+                StreamRecord::Stream(stream) => {
+                    if !matches!(stream.id, StreamId::Task(task) if is_completed(task)) {
+                        Arc::make_mut(stream).base = boundary;
+                    }
+                }
+                StreamRecord::Run(_) => {}
+            }
+            self.restore(record, Clone::clone);
+        }
+    }
+
+    pub(super) fn boundaries_record(&self) -> Option<StreamRecord> {
+        (!self.boundaries.is_empty()).then(|| StreamRecord::Boundaries(self.boundaries.clone()))
+    }
+
+    pub(super) fn set_boundaries(&mut self, boundaries: Vec<u64>) {
+        self.boundaries = boundaries;
+        self.boundaries_record().iter().for_each(|record| self.sum.add(record.hash()));
+    }
+
+    /// The `base` of a task's new stream.
+    pub(crate) fn task_floor(&self) -> u64 {
+        self.boundaries.last().copied().unwrap_or(0)
+    }
+
+    /// Whether a reader can have got this offset only in a history that a restore has discarded.
+    pub(crate) fn is_lost(&self, stream: &Stream, offset: u64) -> bool {
+        let next = self.boundaries.iter().find(|boundary| **boundary > offset);
+        let Some(boundary) = next.filter(|boundary| **boundary <= stream.base) else {
+            return false;
+        };
+
+        let earlier = self.runs.get_prev(&(stream.id.clone(), *boundary));
+        let own = earlier.filter(|(_key, run)| run.stream == stream.id);
+        // The offset that follows a turn's end is the one that comes with the session's state.
+        offset > own.map_or(stream.expired, |(_key, run)| run.last()) + 1
+    }
+
+    /// The offset from which a session's events belong to the turn that has not ended.
+    pub(super) fn open_from(&self, stream: &Stream) -> u64 {
+        if !self.boundaries.contains(&stream.base) {
+            return stream.base;
+        }
+
+        // The turn may have begun before the restore.
+        let ended = self.runs(&stream.id, 0).rfind(|run| !matches!(run.content, Content::Data(_)));
+        ended.map_or(stream.expired, |run| run.last() + 1)
+    }
+
+    /// The offset after which a reader gets what is kept of the turns that have not ended.
+    pub(crate) fn resume_offset(&self, stream: &Stream) -> u64 {
+        self.open_from(stream).max(stream.expired)
+    }
+}
