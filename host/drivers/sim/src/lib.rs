@@ -59,6 +59,6 @@ pub use scenarios::rogue_worker::run_rogue_worker;
 pub use scenarios::rolling_upgrade::{UpgradeReport, run_rolling_upgrade};
 pub use scenarios::task_keys::run_key_races;
 pub use stats::{
-    ARCHIVE_COUNTER, COMPACTION_COUNTERS, QUOTA_COUNTER, RARE_COUNTERS, SESSION_COUNTERS, Stats,
-    WORKER_COUNTERS, WORKFLOW_COUNTERS,
+    ARCHIVE_COUNTER, COLD_COUNTER, COMPACTION_COUNTERS, QUOTA_COUNTER, RARE_COUNTERS,
+    SESSION_COUNTERS, Stats, WORKER_COUNTERS, WORKFLOW_COUNTERS,
 };

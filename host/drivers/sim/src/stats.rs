@@ -47,6 +47,9 @@ pub const QUOTA_COUNTER: &str = "leases under quotas";
 /// The name of the counter that only seeds with an archive raise.
 pub const ARCHIVE_COUNTER: &str = "reads of archived tasks";
 
+/// The name of the counter that only seeds with sessions, and an archive or compactions, raise.
+pub const COLD_COUNTER: &str = "turns of sessions on disk";
+
 /// The names of the counters that only seeds with compactions raise.
 pub const COMPACTION_COUNTERS: [&str; 3] =
     ["searches for deleted data", "blobs erased", "packs rewritten"];
@@ -182,6 +185,8 @@ counters! {
         quota_leases: QUOTA_COUNTER,
         /// Archived tasks that were read and compared with their records at completion.
         archive_reads: ARCHIVE_COUNTER,
+        /// Turns that arrived while their session's state was on disk.
+        cold_turns: COLD_COUNTER,
         /// Deleted markers that all disks were searched for, summed over the complete compactions.
         markers_searched: COMPACTION_COUNTERS[0],
         /// Copies of blobs that complete compactions deleted.

@@ -16,13 +16,13 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_sim::{
-    ARCHIVE_COUNTER, BUGS, Budget, Bug, COMPACTION_COUNTERS, Failover, Invariant, LEADERLESS_MAX,
-    LeaderExit, Partition, PartitionReport, PartitionScenario, Plan, Profile, QUOTA_COUNTER,
-    RARE_COUNTERS, SESSION_COUNTERS, Summary, Violation, WORKER_COUNTERS, WORKFLOW_COUNTERS,
-    idle_elections, run_backlog, run_batch, run_blob_churn, run_capped_workflow, run_failover,
-    run_full_disk, run_growth, run_hung_disk, run_key_races, run_partition, run_paused_turn,
-    run_restarts, run_rogue_worker, run_rolling_upgrade, run_seed, run_transfers, run_wrong_clocks,
-    shrink,
+    ARCHIVE_COUNTER, BUGS, Budget, Bug, COLD_COUNTER, COMPACTION_COUNTERS, Failover, Invariant,
+    LEADERLESS_MAX, LeaderExit, Partition, PartitionReport, PartitionScenario, Plan, Profile,
+    QUOTA_COUNTER, RARE_COUNTERS, SESSION_COUNTERS, Summary, Violation, WORKER_COUNTERS,
+    WORKFLOW_COUNTERS, idle_elections, run_backlog, run_batch, run_blob_churn, run_capped_workflow,
+    run_failover, run_full_disk, run_growth, run_hung_disk, run_key_races, run_partition,
+    run_paused_turn, run_restarts, run_rogue_worker, run_rolling_upgrade, run_seed, run_transfers,
+    run_wrong_clocks, shrink,
 };
 use quorate_types::{Faults, Lane, TaskState};
 
@@ -100,6 +100,7 @@ sweeps! {
     sessions_break_no_invariant,
     quotas_break_no_invariant,
     archive_breaks_no_invariant,
+    sessions_on_disk_break_no_invariant,
     compaction_breaks_no_invariant,
     all_workloads_together_break_no_invariant,
     no_partition_leaves_a_connected_quorum_without_a_leader,
@@ -153,7 +154,7 @@ fn no_seed_breaks_an_invariant(tier: Tier) {
         if WORKFLOW_COUNTERS.contains(&name)
             || SESSION_COUNTERS.contains(&name)
             || COMPACTION_COUNTERS.contains(&name)
-            || [QUOTA_COUNTER, ARCHIVE_COUNTER].contains(&name)
+            || [QUOTA_COUNTER, ARCHIVE_COUNTER, COLD_COUNTER].contains(&name)
         {
             assert_eq!(count, 0, "{name} without its workload");
             continue;
@@ -452,6 +453,15 @@ fn archive_breaks_no_invariant(tier: Tier) {
     let summary = run(tier.seeds(1..4, 1..201), &tier.pick(sample, full));
     let reads = summary.stats.counts().into_iter().find(|(name, _count)| *name == ARCHIVE_COUNTER);
     assert!(reads.is_some_and(|(_name, count)| count >= 20 * summary.seeds), "{summary}");
+}
+
+fn sessions_on_disk_break_no_invariant(tier: Tier) {
+    let _serial = serialize();
+    let full = Plan { sessions: true, compaction: true, rate: Some(1), ..Plan::default() };
+    let sample = Plan { seconds: 20, workers: Some(0), ..full.clone() };
+    let summary = run(tier.seeds(2..4, 1..61), &tier.pick(sample, full));
+    let turns = summary.stats.counts().into_iter().find(|(name, _count)| *name == COLD_COUNTER);
+    assert!(turns.is_some_and(|(_name, count)| count >= summary.seeds), "{summary}");
 }
 
 fn compaction_breaks_no_invariant(tier: Tier) {

@@ -53,7 +53,11 @@ impl Sessions {
     ) -> Verdict {
         let EventKind::Task { task, state, token, ref labels, .. } = *event else { return Ok(()) };
         let Some(script) = Script::of(labels) else { return Ok(()) };
-        let Some(record) = self.records.get_mut(&task) else { return self.add(task, script, view) };
+        let Some(record) = self.records.get_mut(&task) else {
+            let is_cold = view.waking_sessions().any(|it| Some(it) == script.session().as_ref());
+            stats.cold_turns += u64::from(is_cold);
+            return self.add(task, script, view);
+        };
 
         let is_retry = !record.is_open;
         record.is_open = !state.is_final();

@@ -12,7 +12,7 @@ pub struct UnknownBug {
 type Flag = fn(&mut Faults) -> &mut bool;
 
 /// Bugs that are either on or off.
-pub(crate) const FLAGS: [(&str, Flag); 67] = [
+pub(crate) const FLAGS: [(&str, Flag); 69] = [
     ("early-vote", |faults| &mut faults.inject().vote_acked_early),
     ("early-append", |faults| &mut faults.inject().append_acked_early),
     ("lossy-recovery", |faults| &mut faults.inject().recovery_drops_last),
@@ -77,6 +77,8 @@ pub(crate) const FLAGS: [(&str, Flag); 67] = [
     ("ignored-fairness", |faults| &mut faults.inject().fairness_ignored),
     ("incomplete-pack", |faults| &mut faults.inject().pack_incomplete),
     ("incomplete-filter", |faults| &mut faults.inject().pack_filter_incomplete),
+    ("newer-value-replaced", |faults| &mut faults.inject().newer_value_replaced),
+    ("used-pack-freed", |faults| &mut faults.inject().used_pack_freed),
     ("dropped-archived-key", |faults| &mut faults.inject().archived_key_dropped),
     ("compaction-takes-uploads", |faults| &mut faults.inject().compaction_takes_uploads),
     ("recycled-segments-kept", |faults| &mut faults.inject().recycled_segments_kept),

@@ -158,7 +158,7 @@ impl Plan {
 
 /// Keeps about ten completed tasks in memory.
 const ARCHIVE_SOON: ArchiveLimits =
-    ArchiveLimits { memory_bytes: 10 << 10, ..ArchiveLimits::DEFAULT };
+    ArchiveLimits { memory_bytes: 10 << 10, session_bytes: 1 << 10, ..ArchiveLimits::DEFAULT };
 
 /// The parameters of one run, drawn from its seed.
 #[derive(Clone, Copy, Debug)]

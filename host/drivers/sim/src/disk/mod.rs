@@ -25,6 +25,10 @@ use self::content::Content;
 use self::state::{DiskState, entries_in};
 use crate::runtime::SimRuntime;
 
+/// The extra latency of a pack of sessions. A real one is far larger than those here, and whole turns
+/// pass while it is stored.
+const SESSION_PACK_DELAY: Duration = Duration::from_millis(150);
+
 /// The extra latency of each access to a stalled disk.
 const STALL: Duration = Duration::from_millis(700);
 /// The same for a hung disk. A repair does not shorten the accesses in progress.
@@ -209,6 +213,12 @@ impl SimDisk {
     }
 }
 
+async fn delay_if_pack(data: &[u8]) {
+    if data.starts_with(b"QSES") {
+        SimRuntime::sleep(SESSION_PACK_DELAY).await;
+    }
+}
+
 impl Disk for SimDisk {
     type File = SimFile;
 
@@ -318,6 +328,7 @@ impl DiskFile for SimFile {
     }
 
     async fn write_at(&self, offset: u64, data: Bytes) -> io::Result<()> {
+        delay_if_pack(&data).await;
         self.disk.delay(false).await?;
         self.write(offset, data)
     }
@@ -329,6 +340,7 @@ impl DiskFile for SimFile {
     }
 
     async fn write_and_sync(&self, offset: u64, data: Bytes) -> io::Result<()> {
+        delay_if_pack(&data).await;
         self.write(offset, data)?;
         self.sync().await
     }

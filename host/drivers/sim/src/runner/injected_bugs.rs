@@ -174,7 +174,7 @@ const fn in_compaction(name: &'static str, invariants: &'static [Invariant]) -> 
 }
 
 /// All injected bugs. The tests check each at its recorded seed.
-pub const BUGS: [Bug; 69] = [
+pub const BUGS: [Bug; 71] = [
     bug("early-vote", &[DurableVote, ElectionSafety]),
     bug("early-append", &[Durability, LeaderCompleteness]),
     bug("lossy-recovery", &[Durability, LeaderCompleteness]),
@@ -240,6 +240,11 @@ pub const BUGS: [Bug; 69] = [
     in_archive("incomplete-pack", &[Invariant::Archive]),
     Bug { workflows: true, ..in_archive("incomplete-filter", &[Invariant::Archive]) },
     in_archive("dropped-archived-key", &[Invariant::Archive, Idempotency]),
+    Bug { sessions: true, ..in_compaction("newer-value-replaced", &[Invariant::SessionState]) },
+    Bug {
+        sessions: true,
+        ..in_compaction("used-pack-freed", &[Invariant::Liveness, Invariant::Archive])
+    },
     in_compaction("compaction-takes-uploads", &[Blob]),
     in_compaction("recycled-segments-kept", &[Invariant::Erasure]),
     bug("drop-completion=20", &[Conservation, Fencing]),

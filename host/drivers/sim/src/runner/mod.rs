@@ -225,6 +225,9 @@ async fn run(seed: u64, plan: Plan, world: World) {
     let compactions = plan.compaction.then(|| {
         SimRuntime::spawn(workload::compaction::run(api.clone(), cluster.clone(), rng.fork()))
     });
+    if plan.sessions && plan.compaction {
+        workload::marked_sessions::start(&api, &mut rng);
+    }
     let readers = plan.sessions.then(|| workload::sessions::start(&api, &mut rng));
     let operator = membership::Operator::new(api.clone(), env, cluster.clone(), rng.fork());
     let operator = SimRuntime::spawn(operator.run());

@@ -14,6 +14,7 @@ pub(crate) mod keys;
 mod lease_loop;
 mod liveness_probe;
 pub(crate) mod locks;
+pub(crate) mod marked_sessions;
 pub(crate) mod membership;
 pub(crate) mod pinned_tasks;
 mod policies;
