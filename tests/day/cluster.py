@@ -102,6 +102,8 @@ class Cluster:
         command += ["--api-listen", server.api_address, "--listen", server.peer_address]
         env = self._env | {
             "QUORATE_NODE_DRAIN_TIMEOUT_S": DRAIN_TIMEOUT,
+            # Every chat moves to disk between its turns, as a month's chats would.
+            "QUORATE_CLUSTER_SESSIONS_MIB": "4KiB",
             "QUORATE_PLUGINS_UNSIGNED": "true",
             "QUORATE_PLUGINS_CACHE_DIR": str(self._options.cache / "compiled"),
         }

@@ -7,6 +7,7 @@ mod data;
 mod outage;
 mod replacement;
 mod servers;
+mod sessions;
 
 use std::fs;
 use std::path::{Path, PathBuf};
