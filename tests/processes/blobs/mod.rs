@@ -4,6 +4,7 @@ mod attachments;
 mod compaction;
 mod damage;
 mod data;
+mod lists;
 mod outage;
 mod replacement;
 mod servers;

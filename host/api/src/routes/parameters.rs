@@ -82,6 +82,7 @@ parameters! {
     SESSION_SEARCH: String = "search", "Selects the names that contain this text, ignoring case.";
     CANCEL_TURNS: bool = "force", "Cancels unfinished turns, which are otherwise a conflict.";
     STATE_KEY: String = "key", "Selects this key of the state.";
+    LAST_ITEMS: u64 = "last", "Returns only this many items from the end of the list in `key`.";
     LEASE_TOKEN: u64 = "token", "The lease's token.", required();
     AFTER_OFFSET: u64 = "after", "Starts after this offset; 0 is the oldest event that is kept.";
     FOLLOW: bool = "follow", "With `false`, the stream ends after the latest event.";

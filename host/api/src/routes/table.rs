@@ -158,7 +158,7 @@ pub(crate) static ROUTES: &[Route] = &[
         "show events to readers before they are stored: {token, events, drops}")
         .effect(Effect::Liveness),
     route!(Get "/v1/tasks/{id}/state", VIEWER, Task, sessions::turn_state(),
-        "get the state that a leased turn sees").params(&[LEASE_TOKEN, STATE_KEY, CURSOR]),
+        "get the state that a leased turn sees").params(&[LEASE_TOKEN, STATE_KEY, LAST_ITEMS, CURSOR]),
     route!(Post "/v1/sessions/{capability}/{name}/turns", WORKER, Namespace, submit::turn(body),
         "send a message to a session, with the fields of a task").gate(NewWork::Submission).names_leader(),
     route!(Get "/v1/sessions", VIEWER, Namespace, sessions::list(), "list sessions")
@@ -166,7 +166,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Get "/v1/sessions/{capability}/{name}", VIEWER, Namespace, sessions::one(),
         "get a session and its turns").params(&[CONSISTENCY]),
     route!(Get "/v1/sessions/{capability}/{name}/state", VIEWER, Namespace, sessions::state(),
-        "get a session's state").params(&[STATE_KEY, CURSOR, CONSISTENCY]),
+        "get a session's state").params(&[STATE_KEY, LAST_ITEMS, CURSOR, CONSISTENCY]),
     route!(Get "/v1/sessions/{capability}/{name}/events", VIEWER, Namespace, task_events::of_session(),
         "SSE: the events of a session's turns").params(&[AFTER_OFFSET, FOLLOW]),
     route!(Post "/v1/sessions/{capability}/{name}/signal", WORKER, Namespace, sessions::signal(body),

@@ -22,14 +22,14 @@ use quorate_types::http::{
 use quorate_types::queue::LabelFilter;
 use quorate_types::run::RunView;
 use quorate_types::service::op;
-use quorate_types::session::StateChanges;
+use quorate_types::session::{StateAppends, StateChanges};
 use quorate_types::suggest::closest_match;
 use quorate_types::worker::{AttemptEnd, WorkerRequest};
 use quorate_types::{Payload, Request, TaskState, Token};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use self::effects::checked_effects;
+use self::effects::LeasedTask;
 use super::blobs::check_payload;
 use crate::server::answer::{Json, NoContent};
 use crate::server::params::parsed;
@@ -98,6 +98,9 @@ pub(crate) struct Complete {
     /// For a turn, the new values of its session's state. `null` deletes its key.
     #[serde(default)]
     state: StateChanges,
+    /// For each list of the state, a JSON array of all items that the turn has added to it.
+    #[serde(default)]
+    append: StateAppends,
     /// The events that no write has stored yet.
     #[serde(default)]
     events: Vec<EventInput>,
@@ -105,9 +108,10 @@ pub(crate) struct Complete {
 
 pub(crate) async fn complete(input: &Input, body: Complete) -> ApiResult<NoContent> {
     let id = input.id()?;
-    let Complete { token, result, state, events } = body;
+    let Complete { token, result, state, append, events } = body;
     check_payload(input, "the result", &result).await?;
-    let effects = checked_effects(&input.api, state, events, input.deadline()).await?;
+    let leased = LeasedTask { api: &input.api, task: id, token, deadline_ms: input.deadline() };
+    let effects = leased.checked_effects(state, append, events).await?;
     if effects.is_none() {
         return input.commit(Request::Complete(id, token, result)).await;
     }

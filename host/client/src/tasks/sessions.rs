@@ -175,6 +175,20 @@ impl Session {
         Ok(Some(decode_state(key, &data).map_err(Problem::from)?))
     }
 
+    /// Reads at most `count` items from the end of a list in the state. Requires feature level 27.
+    pub async fn state_last<T: DeserializeOwned>(
+        &self,
+        key: &str,
+        count: usize,
+    ) -> Result<Vec<T>, ClientError> {
+        let request = state_request(&self.id)?.query("key", key).query("last", count);
+        let value = or_empty(self.client.send(request).await)?.values.remove(key);
+        let Some(value) = value else { return Ok(Vec::new()) };
+
+        let data = self.load(value).await?;
+        Ok(decode_state(key, &data).map_err(Problem::from)?)
+    }
+
     /// Reads all values of the state, including blobs. A large state takes several requests, between
     /// which a turn may change it.
     pub async fn all_state(&self) -> Result<BTreeMap<String, Bytes>, ClientError> {

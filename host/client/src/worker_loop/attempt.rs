@@ -417,11 +417,11 @@ impl Attempts {
             }
         })?;
 
-        let state = match &run.turn {
-            Some(turn) => turn.finish(&self.client).await?,
-            None => StateChanges::new(),
-        };
-        Ok((result, ResultEffects::new(lease.task, lease.token, state, events)))
+        let mut effects = ResultEffects::new(lease.task, lease.token, StateChanges::new(), events);
+        if let Some(turn) = &run.turn {
+            (effects.state, effects.append) = turn.finish(&self.client).await?;
+        }
+        Ok((result, effects))
     }
 }
 

@@ -34,7 +34,7 @@ impl Report<'_> {
     ) -> Result<(), ClientError> {
         let reports = &self.link.reports;
         let lease = &self.leased.grant.lease;
-        if effects.state.is_empty() && effects.events.is_empty() {
+        if effects.state.is_empty() && effects.append.is_empty() && effects.events.is_empty() {
             return persist("complete a task", || reports.complete(lease, result, None)).await;
         }
 

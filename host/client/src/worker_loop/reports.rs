@@ -78,6 +78,10 @@ impl Reports {
             if let Some(effects) = effects {
                 body["state"] = json!(effects.state);
                 body["events"] = json!(effects.events);
+                // An older node refuses the field.
+                if !effects.append.is_empty() {
+                    body["append"] = json!(effects.append);
+                }
             }
             self.client.send_discarding(own_request(lease, "complete", &body, left)?).await?;
             Ok(None)

@@ -29,6 +29,7 @@ pub mod routing;
 pub mod run;
 pub mod session;
 pub mod sharding;
+pub mod state_list;
 pub mod swarm;
 pub mod task;
 pub mod task_event;

@@ -83,7 +83,7 @@ impl PendingEffects {
         let state = state
             .map_err(|error| AgentFault::Failed(format!("cannot store the state: {error}")))?;
 
-        let effects = Effects { state, events };
+        let effects = Effects { state, events, ..Effects::default() };
         effects.check().map_err(|error| AgentFault::Invalid(error.to_string()))?;
         Ok(Some(Box::new(effects)))
     }

@@ -126,7 +126,7 @@ impl AgentState {
             EntryContent::Step { .. }
             | EntryContent::Child { .. }
             | EntryContent::Send(_)
-            | EntryContent::Save(_) => None,
+            | EntryContent::Save(..) => None,
         };
         if self.start_wait(name, content).await?
             && let Some(ms) = timer_ms

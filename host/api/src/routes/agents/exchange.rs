@@ -27,7 +27,7 @@ use quorate_types::{AgentId, Payload, Request, RequestError, ShardLayout, TaskId
 use super::poll::{hand_back, take_work};
 use super::push::{Push, PushEvent};
 use crate::routes::blobs::check_payload_within;
-use crate::routes::tasks::effects::checked_effects;
+use crate::routes::tasks::effects::LeasedTask;
 use crate::routes::tasks::journal::write_exchanged;
 use crate::server::access::Access;
 use crate::server::answer::{Either, Json, NoContent};
@@ -357,9 +357,11 @@ async fn check_results(
 
             let mut end = AttemptEnd::new(task, token, result);
             if end.result.is_ok()
-                && let Some(ResultEffects { state, events, .. }) = effects.remove(&(task, token))
+                && let Some(ResultEffects { state, append, events, .. }) =
+                    effects.remove(&(task, token))
             {
-                let checked = checked_effects(api, state, events, deadline_ms).await;
+                let leased = LeasedTask { api, task, token, deadline_ms };
+                let checked = leased.checked_effects(state, append, events).await;
                 end.effects = checked.map_err(|error| error.problem().clone())?;
             }
             Ok::<_, Problem>((group, end))

@@ -1,26 +1,86 @@
 //! The state and events that commit with a task's result.
 
 use quorate_types::http::EventInput;
-use quorate_types::session::{Effects, StateChanges};
+use quorate_types::service::{Consistency, StateQuery, StateReader, op};
+use quorate_types::session::{Effects, StateAppends, StateChanges, StatePage};
+use quorate_types::{Payload, RequestError, TaskId, Token, state_list};
 
 use crate::routes::blobs::check_payload_within;
-use crate::server::{Api, ApiResult};
+use crate::server::{Api, ApiError, ApiResult};
 
-/// Validates the effects and their blobs. Returns `None` if there are none.
-pub(crate) async fn checked_effects(
-    api: &Api,
-    state: StateChanges,
-    events: Vec<EventInput>,
-    deadline_ms: u64,
-) -> ApiResult<Option<Box<Effects>>> {
-    if state.is_empty() && events.is_empty() {
-        return Ok(None);
+/// Reads and checks on behalf of a task's lease.
+#[derive(Clone, Copy)]
+pub(crate) struct LeasedTask<'a> {
+    pub(crate) api: &'a Api,
+    pub(crate) task: TaskId,
+    pub(crate) token: Token,
+    pub(crate) deadline_ms: u64,
+}
+
+impl LeasedTask<'_> {
+    /// Validates the effects and their blobs. Returns `None` if there are none.
+    pub(crate) async fn checked_effects(
+        self,
+        state: StateChanges,
+        append: StateAppends,
+        events: Vec<EventInput>,
+    ) -> ApiResult<Option<Box<Effects>>> {
+        if state.is_empty() && append.is_empty() && events.is_empty() {
+            return Ok(None);
+        }
+
+        let effects = Effects { state, append, events: EventInput::into_events(events)? };
+        effects.check()?;
+        self.check_state(&effects.state, &effects.append).await?;
+        Ok(Some(Box::new(effects)))
     }
 
-    let effects = Effects { state, events: EventInput::into_events(events)? };
-    effects.check()?;
-    for value in effects.state.values().flatten() {
-        check_payload_within(api, deadline_ms, "a value of the state", value).await?;
+    /// Validates what the ledger cannot, because it reads no blobs and parses no JSON.
+    pub(crate) async fn check_state(
+        self,
+        state: &StateChanges,
+        append: &StateAppends,
+    ) -> ApiResult<()> {
+        for value in state.values().flatten().chain(append.values()) {
+            check_payload_within(self.api, self.deadline_ms, "a value of the state", value).await?;
+        }
+        for (key, items) in append {
+            Box::pin(self.check_append(key, items)).await?;
+        }
+        Ok(())
     }
-    Ok(Some(Box::new(effects)))
+
+    async fn check_append(self, key: &str, items: &Payload) -> ApiResult<()> {
+        let blob = |digest| self.api.node.get_blob(digest);
+        let items = match items {
+            Payload::Inline(items) => items.clone(),
+            Payload::Blob { digest, .. } => blob(*digest).await?,
+        };
+        if !state_list::is_list(&items) {
+            let detail = format!("the items to append to `{key}` are not a JSON array");
+            return Err(ApiError::invalid(detail, "send all of the turn's items in one array"));
+        }
+
+        let reader = StateReader { page: |query| self.stored_state(query), blob };
+        let checked = reader.check_list(key).await;
+        // The lease may have ended with this very request, and the ledger answers for a repeat.
+        if matches!(checked, Err(RequestError::Conflict(_))) {
+            return Ok(());
+        }
+        Ok(checked?)
+    }
+
+    /// The state cannot change during a lease, so the local copy is right if it has the lease.
+    pub(crate) async fn stored_state(self, query: StateQuery) -> Result<StatePage, RequestError> {
+        let read = |consistency| {
+            let read = op::turn_state(self.task, self.token, query.clone(), consistency);
+            self.api.request_raw(read, self.deadline_ms)
+        };
+        match read(Consistency::Stale).await {
+            Err(RequestError::NotFound(_) | RequestError::Conflict(_)) => {
+                read(Consistency::Linearizable).await
+            }
+            found => found,
+        }
+    }
 }

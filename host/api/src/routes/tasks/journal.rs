@@ -19,6 +19,7 @@ use quorate_types::{Request, RequestError, Submission, TaskDefinition, TaskId, c
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::effects::LeasedTask;
 use super::listing::report_skipped;
 use crate::routes::blobs::check_payload;
 use crate::server::answer::{Json, NoContent};
@@ -182,10 +183,10 @@ async fn checked(input: &Input, task: TaskId, body: WriteJournal) -> ApiResult<J
                 input.warn_of_capabilities(&submission.spec.capabilities);
                 Some(&submission.spec.input)
             }
-            EntryContent::Save(changes) => {
-                for value in changes.values().flatten() {
-                    check_payload(input, "a value of the state", value).await?;
-                }
+            EntryContent::Save(changes, appends) => {
+                let deadline_ms = input.deadline();
+                let leased = LeasedTask { api: &input.api, task, token, deadline_ms };
+                leased.check_state(changes, appends).await?;
                 None
             }
             EntryContent::Signal { .. } | EntryContent::Sleep { .. } => None,
@@ -224,6 +225,7 @@ fn new_entry(entry: EntryInput, parent: &TaskDefinition) -> ApiResult<NewEntry> 
         timeout_ms,
         sleep_ms,
         state,
+        append,
     } = entry;
     let is_step = value.is_some() || error.is_some();
     let misplaced = [
@@ -231,6 +233,7 @@ fn new_entry(entry: EntryInput, parent: &TaskDefinition) -> ApiResult<NewEntry> 
         ("began_after", began_after.is_some() && !is_step, "`value` or `error`"),
         ("cause", cause.is_some() && error.is_none(), "`error`"),
         ("detached", detached && child.is_none(), "`child`"),
+        ("append", !append.is_empty() && state.is_none(), "`state`"),
         ("timeout_ms", timeout_ms.is_some() && !signal, "`\"signal\": true`"),
     ];
     if let Some((field, _, needed)) = misplaced.iter().find(|(_, is_misplaced, _)| *is_misplaced) {
@@ -253,7 +256,7 @@ fn new_entry(entry: EntryInput, parent: &TaskDefinition) -> ApiResult<NewEntry> 
         (None, None, None, false, None, Some(turn), None) => {
             EntryContent::Send(Box::new(sent_submission(turn, parent)?))
         }
-        (None, None, None, false, None, None, Some(changes)) => EntryContent::Save(changes),
+        (None, None, None, false, None, None, Some(changes)) => EntryContent::Save(changes, append),
         _ => {
             let next = "give exactly one of `value`, `error`, `child`, `send`, `signal`, \
                         `sleep_ms` and `state`";

@@ -7,12 +7,15 @@ use quorate_types::access::Role;
 use quorate_types::feature_level::FEATURE_LEVEL_SESSION_PACKS;
 use quorate_types::http::{SessionSignalled, SignalSession, StopTurn};
 use quorate_types::problem::{Problem, ProblemKind};
-use quorate_types::service::{Consistency, SessionRequest, StateQuery, Topic, WorkflowRequest, op};
+use quorate_types::service::{
+    Consistency, SessionRequest, StateQuery, StateReader, Topic, WorkflowRequest, op,
+};
 use quorate_types::session::{SessionId, SessionPage, SessionSettings, SessionView, StatePage};
 use quorate_types::workflow::Signal;
-use quorate_types::{Request, RequestError, TaskId, Token};
+use quorate_types::{Request, TaskId, Token};
 use tokio::time::{Instant, timeout_at};
 
+use super::effects::LeasedTask;
 use super::queues::listing;
 use crate::routes::blobs::check_payload;
 use crate::server::answer::{Json, NoContent};
@@ -55,33 +58,40 @@ pub(crate) async fn remove(input: &Input) -> ApiResult<NoContent> {
     input.commit(Request::Session(SessionRequest::Remove { session: named(input)?, force })).await
 }
 
-fn state_query(input: &Input) -> ApiResult<StateQuery> {
+/// The query, and the number of items that are wanted from the end of a list.
+fn state_query(input: &Input) -> ApiResult<(StateQuery, Option<usize>)> {
+    let last = input.params.one::<u64>("last")?;
+    let last = last.map(|count| usize::try_from(count).unwrap_or(usize::MAX));
+
     match (input.params.one("key")?, input.params.one::<String>("cursor")?) {
         (Some(_), Some(_)) => Err(ApiError::invalid("`key` excludes `cursor`", "pass only one")),
-        (Some(key), None) => Ok(StateQuery::Key(key)),
-        (None, cursor) => Ok(StateQuery::After(cursor.unwrap_or_default())),
+        (Some(key), None) => Ok((StateQuery::Key(key), last)),
+        (None, _) if last.is_some() => Err(ApiError::invalid("`last` needs `key`", "name a list")),
+        (None, cursor) => Ok((StateQuery::After(cursor.unwrap_or_default()), None)),
     }
 }
 
 pub(crate) async fn state(input: &Input) -> ApiResult<Json<StatePage>> {
-    let request =
-        op::session_state(named(input)?, state_query(input)?, input.params.consistency()?);
-    input.request(request).await.map(Json)
+    let id = named(input)?;
+    let (query, last) = state_query(input)?;
+    let consistency = input.params.consistency()?;
+
+    let page = |query| {
+        input.api.request_raw(op::session_state(id.clone(), query, consistency), input.deadline())
+    };
+    let reader = StateReader { page, blob: |digest| input.api.node.get_blob(digest) };
+    Ok(Json(reader.read(&query, last).await?))
 }
 
-/// The state cannot change during a lease, so the local copy is right if it has the lease.
 pub(crate) async fn turn_state(input: &Input) -> ApiResult<Json<StatePage>> {
     let task = input.id()?;
     let token = Token(input.params.required("token", "pass the lease's token")?);
-    let query = state_query(input)?;
+    let (query, last) = state_query(input)?;
 
-    let read = |consistency| op::turn_state(task, token, query.clone(), consistency);
-    match input.api.request_raw(read(Consistency::Stale), input.deadline()).await {
-        Err(RequestError::NotFound(_) | RequestError::Conflict(_)) => {
-            input.request(read(Consistency::Linearizable)).await.map(Json)
-        }
-        found => Ok(Json(found?)),
-    }
+    let leased = LeasedTask { api: &input.api, task, token, deadline_ms: input.deadline() };
+    let page = |query| leased.stored_state(query);
+    let reader = StateReader { page, blob: |digest| input.api.node.get_blob(digest) };
+    Ok(Json(reader.read(&query, last).await?))
 }
 
 pub(crate) async fn signal(

@@ -32,6 +32,21 @@ impl<'a> SessionState<'a> {
         data.map(|data| decode_state(key, &data).map_err(JobError::invalid)).transpose()
     }
 
+    /// Reads at most `count` items from the end of a list, without fetching the rest. A key without a
+    /// value has none. Needs feature level 27.
+    pub async fn get_last<T: DeserializeOwned>(
+        self,
+        key: &str,
+        count: usize,
+    ) -> Result<Vec<T>, JobError> {
+        check_state_key(key).map_err(JobError::invalid)?;
+        self.turn()?.0.state().scheduler.check_level("get_last")?;
+        let (run, turn) = self.prepare(StatePart::Last(key.to_owned(), count)).await?;
+
+        let data = turn.get_last(&run.link.client, key, count).await?;
+        data.map_or(Ok(Vec::new()), |data| decode_state(key, &data).map_err(JobError::invalid))
+    }
+
     /// The keys, in order.
     pub async fn keys(self) -> Result<Vec<String>, JobError> {
         let (run, turn) = self.prepare(StatePart::Keys).await?;
@@ -42,6 +57,14 @@ impl<'a> SessionState<'a> {
     /// a replay may skip those.
     pub fn set(self, key: &str, value: &(impl Serialize + ?Sized)) -> Result<(), JobError> {
         self.change(key, Some(encode("the state's value", value).map_err(JobError::invalid)?))
+    }
+
+    /// Adds an item to a list, and writes only that item. A key without a value becomes a list, and
+    /// any other value fails the turn. Fails where [`Self::set`] does. Needs feature level 27.
+    pub fn append(self, key: &str, item: &(impl Serialize + ?Sized)) -> Result<(), JobError> {
+        let item = encode("the list's item", item).map_err(JobError::invalid)?;
+        self.turn()?.0.state().scheduler.check_level("append")?;
+        self.changeable(key)?.append(key, &item)
     }
 
     /// Deletes a key, which need not exist. Fails where [`Self::set`] does.
@@ -86,13 +109,14 @@ impl<'a> SessionState<'a> {
     }
 
     fn change(self, key: &str, value: Option<Bytes>) -> Result<(), JobError> {
+        self.changeable(key).map(|turn| turn.change(key, value))
+    }
+
+    fn changeable(self, key: &str) -> Result<&'a TurnState, JobError> {
         let (run, turn) = self.turn()?;
         check_state_key(key).map_err(JobError::invalid)?;
 
-        let Some(place) = skippable_place(run) else {
-            turn.change(key, value);
-            return Ok(());
-        };
+        let Some(place) = skippable_place(run) else { return Ok(turn) };
         Err(JobError::needs_repair(format!(
             "{place} changes the state, but a replay may skip it; return the value from there, and \
              set `{key}` afterwards"

@@ -65,6 +65,10 @@ pub(super) fn submit_level(batch: &[Submission]) -> u32 {
 }
 
 pub(super) fn finish_level(attempts: &[(AttemptEnd, Option<RecoveryPlan>)]) -> u32 {
+    if attempts.iter().any(|(end, _plan)| end.appends()) {
+        return FEATURE_LEVEL_APPENDS;
+    }
+
     let has_effects = attempts.iter().any(|(end, _plan)| end.effects.is_some());
     if has_effects { FEATURE_LEVEL_SESSIONS } else { FEATURE_LEVEL_WORKERS }
 }

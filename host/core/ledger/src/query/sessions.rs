@@ -6,6 +6,7 @@ use quorate_types::service::{Delivery, StateQuery, StreamId};
 use quorate_types::session::{
     SessionId, SessionStatus, SessionView, StatePage, TURNS_MAX, TurnView,
 };
+use quorate_types::state_list::{is_segment, key_range};
 use quorate_types::workflow::{EntryKind, note};
 use quorate_types::{GroupId, Payload, RequestError, TaskId, cbor};
 
@@ -21,6 +22,8 @@ const TURNS_SHOWN: usize = 50;
 /// The largest state that a lease carries, which spares most turns a request.
 const SMALL_STATE_BYTES: u64 = 16 << 10;
 const SMALL_STATE_KEYS: u32 = 64;
+/// The first page of a list is short, because many readers want only its last items.
+const LIST_PAGE_BYTES_MAX: usize = 64 << 10;
 
 impl Ledger {
     /// Whether a turn is its session's current one, and does not await this signal yet.
@@ -152,8 +155,9 @@ impl Ledger {
     pub(crate) fn state_on_disk(&self, id: &SessionId, query: &StateQuery) -> Option<PackRef> {
         let stubs = self.shard.sessions().get(id)?.cold.iter();
         let (StateQuery::Key(key) | StateQuery::After(key)) = query;
+        let (_key, last_segment) = key_range(key).into_inner();
         let stub = stubs.filter(|stub| match query {
-            StateQuery::Key(_) => (&*stub.first..=&*stub.last).contains(&key.as_str()),
+            StateQuery::Key(_) => *stub.first <= *last_segment && *stub.last >= **key,
             StateQuery::After(_) => *stub.last > **key,
         });
         let stub = stub.min_by_key(|stub| &stub.first)?;
@@ -170,19 +174,10 @@ impl Ledger {
 
         match query {
             StateQuery::Key(key) => {
+                fill(&mut page, sessions.segments(id, key), LIST_PAGE_BYTES_MAX);
                 page.values.extend(sessions.value(id, key).map(|it| (key.clone(), it.clone())));
             }
-            StateQuery::After(after) => {
-                let mut bytes = 0;
-                for (key, value) in sessions.values(id, after) {
-                    if bytes >= PAGE_BYTES_MAX {
-                        page.cursor = page.values.keys().next_back().cloned();
-                        break;
-                    }
-                    bytes += key.len() + cbor::length(value);
-                    page.values.insert(key.to_owned(), value.clone());
-                }
-            }
+            StateQuery::After(after) => fill(&mut page, sessions.values(id, after), PAGE_BYTES_MAX),
         }
         Some(page)
     }
@@ -201,7 +196,9 @@ impl Ledger {
             return None;
         }
         let values = self.shard.sessions().values(&session.id, "");
-        Some(values.map(|(key, value)| (key.to_owned(), value.clone())).collect())
+        values
+            .map(|(key, value)| (!is_segment(key)).then(|| (key.to_owned(), value.clone())))
+            .collect()
     }
 
     /// Checks that sessions of this shard and of one namespace have space for turns from a running
@@ -255,5 +252,22 @@ impl Ledger {
     /// The oldest messages for a shard, which is known to have those up to the number `after`.
     pub fn delivery(&self, to: GroupId, after: u64) -> Delivery {
         Delivery { from: self.group(), messages: self.shard.outbox().oldest(to, after) }
+    }
+}
+
+/// Adds values until the page has `bytes_max`, and sets the cursor if more follow.
+fn fill<'a>(
+    page: &mut StatePage,
+    values: impl Iterator<Item = (&'a str, &'a Payload)>,
+    bytes_max: usize,
+) {
+    let mut bytes = 0;
+    for (key, value) in values {
+        if bytes >= bytes_max {
+            page.cursor = page.values.keys().next_back().cloned();
+            return;
+        }
+        bytes += key.len() + cbor::length(value);
+        page.values.insert(key.to_owned(), value.clone());
     }
 }

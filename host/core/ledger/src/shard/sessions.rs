@@ -2,6 +2,7 @@
 //! the lines along.
 
 mod cold;
+mod lists;
 mod records;
 
 use std::ops::Bound;
@@ -11,6 +12,7 @@ use std::time::Duration;
 use imbl::{OrdMap, OrdSet};
 
 use quorate_types::session::{STATE_BYTES_MAX, STATE_KEYS_MAX, SessionId, StateChanges, TURNS_MAX};
+use quorate_types::state_list::is_segment;
 use quorate_types::{Payload, RequestError, TaskId, Time};
 
 pub(crate) use self::cold::Values;
@@ -77,7 +79,7 @@ impl Size {
         };
         let text = key.len() as u64 + inline;
         Self {
-            keys: self.keys + 1,
+            keys: self.keys + u32::from(!is_segment(key)),
             bytes: self.bytes + text + stored,
             memory: self.memory + text + VALUE_OVERHEAD_BYTES,
         }

@@ -197,4 +197,7 @@ pub const FEATURE_LEVEL_STREAMS: u32 = 27;
 /// The level from which the state and the events of idle sessions move to disk.
 pub const FEATURE_LEVEL_SESSION_PACKS: u32 = 27;
 
+/// The level that adds appends to lists in a session's state.
+pub const FEATURE_LEVEL_APPENDS: u32 = 27;
+
 pub use super::error::legacy::NEEDS_UPGRADE;

@@ -107,6 +107,9 @@ impl fmt::Display for SessionId {
 /// New values of a session's state. `None` deletes its key.
 pub type StateChanges = BTreeMap<String, Option<Payload>>;
 
+/// For each list of a session's state, a JSON array of all items that a turn has added to it.
+pub type StateAppends = BTreeMap<String, Payload>;
+
 /// The changes that commit together with a task's completion.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -114,6 +117,9 @@ pub struct Effects {
     /// The changes to the state. Only a turn can have any.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub state: StateChanges,
+    /// The items to add to lists of the state. Requires feature level 27.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub append: StateAppends,
     /// The events that no write has stored yet.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub events: Vec<NewEvent>,
@@ -122,10 +128,20 @@ pub struct Effects {
 impl Effects {
     /// Validates all that does not depend on the session's state.
     pub fn check(&self) -> Result<(), RequestError> {
-        self.state.keys().try_for_each(|key| check_state_key(key))?;
+        check_state_keys(&self.state, &self.append)?;
         check_events(&self.events)?;
         check_size("the inline state with the events", cbor::length(self), WRITE_BYTES_MAX)
     }
+}
+
+/// Validates the keys of one save or completion.
+pub fn check_state_keys(state: &StateChanges, append: &StateAppends) -> Result<(), RequestError> {
+    state.keys().chain(append.keys()).try_for_each(|key| check_state_key(key))?;
+
+    let Some(key) = append.keys().find(|key| state.contains_key(*key)) else { return Ok(()) };
+    Err(RequestError::Invalid(format!(
+        "the key `{key}` is in both `state` and `append`; add the items to its new value"
+    )))
 }
 
 /// Validates a key of a session's state.

@@ -239,6 +239,11 @@ pub struct AttemptEnd {
 }
 
 impl AttemptEnd {
+    /// Whether the attempt appends to a list of its session's state.
+    pub fn appends(&self) -> bool {
+        self.effects.as_ref().is_some_and(|effects| !effects.append.is_empty())
+    }
+
     /// Creates an end without a signature or effects.
     pub const fn new(task: TaskId, token: Token, result: AttemptResult) -> Self {
         Self { task, token, result, signature: None, effects: None }

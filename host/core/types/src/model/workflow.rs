@@ -207,16 +207,16 @@ pub enum EntryContent {
     /// A message to a session, which is recorded as a step with an empty value. The ledger ignores
     /// the nonce, and sets the namespace and the trace. Requires feature level 26.
     Send(Box<Submission>),
-    /// Changes to a session's state, which stay even if the turn fails. `None` deletes its key.
-    /// Requires feature level 27.
-    Save(BTreeMap<String, Option<Payload>>),
+    /// Changes and appends to a session's state, which stay even if the turn fails. `None` deletes
+    /// its key. Requires feature level 27.
+    Save(BTreeMap<String, Option<Payload>>, BTreeMap<String, Payload>),
 }
 
 impl EntryContent {
     /// The kind of the entry that this creates.
     pub const fn kind(&self) -> EntryKind {
         match self {
-            Self::Step { .. } | Self::Send(_) | Self::Save(_) => EntryKind::Step,
+            Self::Step { .. } | Self::Send(_) | Self::Save(..) => EntryKind::Step,
             Self::Child { .. } => EntryKind::Child,
             Self::Signal { .. } => EntryKind::Signal,
             Self::Sleep { .. } => EntryKind::Sleep,
@@ -256,7 +256,7 @@ impl JournalWrite {
                 || note::writable_kind(&entry.name).is_some()
         };
         let is_about_run = |entry: &NewEntry| {
-            matches!(entry.content, EntryContent::Save(_)) || note::is_about_run(&entry.name)
+            matches!(entry.content, EntryContent::Save(..)) || note::is_about_run(&entry.name)
         };
 
         if self.entries.iter().any(is_about_run) {

@@ -13,6 +13,7 @@ mod request;
 mod session;
 mod session_pack;
 mod spec;
+mod state_reader;
 mod subscription;
 mod workflow;
 
@@ -32,6 +33,7 @@ pub use self::request::{Reply, Request};
 pub use self::session::{Delivery, EventQuery, Publication, SessionRequest, StateQuery, StreamId};
 pub use self::session_pack::{SessionPack, SessionPart, Span};
 pub use self::spec::{OpKind, OpSpec, WorkerNodeRead};
+pub use self::state_reader::StateReader;
 pub use self::subscription::{Page, SUBSCRIPTION_WINDOW_BYTES, Topic};
 pub use self::workflow::{LINKS_MAX, LinkPage, LinkQuery, LinkState, TaskLinks, WorkflowRequest};
 use crate::access::TokenInfo;

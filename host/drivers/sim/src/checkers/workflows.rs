@@ -99,7 +99,7 @@ impl Workflows {
                 EntryContent::Step { .. }
                 | EntryContent::Child { .. }
                 | EntryContent::Send(_)
-                | EntryContent::Save(_)
+                | EntryContent::Save(..)
                 | EntryContent::Signal { .. } => {}
             }
         }

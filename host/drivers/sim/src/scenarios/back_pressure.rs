@@ -90,7 +90,7 @@ async fn record_step(fixture: &Fixture, task: TaskId, token: Token) -> Result<()
 async fn complete(fixture: &Fixture, task: TaskId, token: Token) -> Result<(), String> {
     let state = [("history".to_owned(), Some(Payload::Inline(STATE.into())))].into();
     let mut end = AttemptEnd::new(task, token, Ok(Payload::default()));
-    end.effects = Some(Box::new(Effects { state, events: Vec::new() }));
+    end.effects = Some(Box::new(Effects { state, ..Effects::default() }));
 
     let finish = Request::Worker(WorkerRequest::Finish { namespace: None, attempts: vec![end] });
     send(fixture, NODE, op::untyped(finish)).await.map(drop)

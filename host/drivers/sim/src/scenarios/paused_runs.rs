@@ -154,7 +154,8 @@ impl<'a> Turn<'a> {
 
     async fn pay(&self, token: Token) -> Result<(), String> {
         let step = EntryContent::Step { result: Ok(Payload::default()), took_ms: 0 };
-        let save = EntryContent::Save([("paid".to_owned(), Some(Payload::default()))].into());
+        let save =
+            EntryContent::Save([("paid".to_owned(), Some(Payload::default()))].into(), [].into());
         let write = JournalWrite {
             task: self.task,
             token,

@@ -126,7 +126,8 @@ async fn lease_turn(
 async fn fill_session(fixture: &Fixture, lease: &LeaseView) -> Result<(), String> {
     let state = [("key".to_owned(), Some(Payload::Inline(SECRET.into())))].into();
     let mut end = AttemptEnd::new(lease.task, lease.token, Ok(Payload::default()));
-    end.effects = Some(Box::new(Effects { state, events: first_event(SECRET) }));
+    end.effects =
+        Some(Box::new(Effects { state, events: first_event(SECRET), ..Effects::default() }));
 
     let finish = Request::Worker(WorkerRequest::Finish { namespace: None, attempts: vec![end] });
     send(fixture, TRUSTED, op::untyped(finish)).await.map(drop)

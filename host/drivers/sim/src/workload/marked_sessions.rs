@@ -50,6 +50,7 @@ fn perform(api: Api, mut rng: Rng, grant: LeasedTask) {
     let effects = Effects {
         state: [(KEY.to_owned(), Some(Payload::Inline(marker.clone())))].into(),
         events: vec![NewEvent { seq: 1, data: marker, in_step: false }],
+        ..Effects::default()
     };
 
     let mut end = AttemptEnd::new(grant.lease.task, grant.lease.token, Ok(Payload::default()));

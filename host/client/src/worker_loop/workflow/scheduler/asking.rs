@@ -67,15 +67,24 @@ impl Scheduler {
         &mut self,
         turn: &TurnState,
     ) -> Result<(), JobError> {
-        if !self.has_run_features {
-            return Err(JobError::retryable("`state.save` needs feature level 27"));
-        }
+        self.check_level("save")?;
 
         if self.mode != Mode::Check {
             self.needs_journal |= self.is_replay;
             self.saves.request(self.place, turn.take_unsaved());
         }
         Ok(())
+    }
+
+    /// Fails if the cluster is too old for a method of the state.
+    pub(in crate::worker_loop::workflow) fn check_level(
+        &self,
+        method: &str,
+    ) -> Result<(), JobError> {
+        if self.has_run_features {
+            return Ok(());
+        }
+        Err(JobError::retryable(format!("`state.{method}` needs feature level 27")))
     }
 
     fn check_name(&self, operation: &Operation) -> Result<(), JobError> {

@@ -66,8 +66,9 @@ impl Run {
             Content::Sleep(duration) => json!({ "name": name, "sleep_ms": millis(duration) }),
             Content::Handled => Value::String(name),
             Content::Save(changes) => {
-                let state = store_changes(&self.link.client, changes, SAVE_BYTES_MAX).await?;
-                json!({ "name": name, "state": state })
+                let (state, append) =
+                    store_changes(&self.link.client, changes, SAVE_BYTES_MAX).await?;
+                json!({ "name": name, "state": state, "append": append })
             }
         })
     }

@@ -88,7 +88,7 @@ fn complete(
         && let Some(effects) = &effects
     {
         let state = effects.state.clone();
-        commit_effects(cx, journals, &task, Effects { state, events: Vec::new() })?;
+        commit_effects(cx, journals, &task, Effects { state, ..Effects::default() })?;
     }
     let lease = cx.check_token(&task, token)?;
     reject_unsigned(lease, id)?;
@@ -136,10 +136,14 @@ fn check_blobs(
     result: &Payload,
     effects: Option<&Effects>,
 ) -> Result<(), RequestError> {
-    let changes = || effects.into_iter().flat_map(|effects| &effects.state);
+    let sessions = cx.store.sessions();
+    let stored = task.spec.session().zip(effects).map(|(session, effects)| {
+        sessions.stored_changes(session, &effects.state, &effects.append).values
+    });
+
+    let changes = || stored.iter().flatten();
     let added = changes().filter_map(|(_key, value)| value.as_ref()).chain([result]);
-    let removed =
-        changes().filter_map(|(key, _value)| cx.store.sessions().value(task.spec.session()?, key));
+    let removed = changes().filter_map(|(key, _value)| sessions.value(task.spec.session()?, key));
     cx.check_blob_cap(&task.spec.namespace, added, removed)
 }
 
@@ -151,15 +155,16 @@ fn commit_effects(
     effects: Effects,
 ) -> Result<(), RequestError> {
     effects.check()?;
-    let Effects { state: changes, events } = effects;
+    let Effects { state: changes, append, events } = effects;
     let mut state = journals.saved_changes(task.id);
-    state.extend(changes.clone());
 
-    if !state.is_empty() {
+    if !(state.is_empty() && changes.is_empty() && append.is_empty()) {
         let stateless = || RequestError::Invalid("only a turn of a session has state".to_owned());
         let session = task.spec.session().ok_or_else(stateless)?;
+        cx.store.sessions().stored_changes(session, &changes, &append).replace_in(&mut state);
         cx.store.sessions().check_changes(session, &state, cx.kv)?;
-        changes.values().flatten().for_each(|value| cx.note_state(value));
+
+        changes.values().flatten().chain(append.values()).for_each(|value| cx.note_state(value));
         cx.store.change_state(session, state, cx.kv);
     }
     cx.store_events(task, &events, journals.seq(task.id));

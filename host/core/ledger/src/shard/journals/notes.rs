@@ -37,8 +37,8 @@ pub(super) fn check_note(new: &NewEntry) -> Result<usize, RequestError> {
         |need: &str| Err(RequestError::Invalid(format!("the note `{}` needs {need}", new.name)));
 
     match &new.content {
-        EntryContent::Save(changes) if note::save_position(&new.name).is_some() => {
-            Ok(changes.values().flatten().map(inline_bytes).sum())
+        EntryContent::Save(changes, appends) if note::save_position(&new.name).is_some() => {
+            Ok(changes.values().flatten().chain(appends.values()).map(inline_bytes).sum())
         }
         _ if new.name.starts_with(note::SAVE) => invalid("the form `$save/PLACE/N`, and `state`"),
         _ if new.name.starts_with(note::FAILED) && note::failed_step(&new.name).is_none() => {
@@ -56,7 +56,7 @@ pub(super) fn check_note(new: &NewEntry) -> Result<usize, RequestError> {
         | EntryContent::Child { .. }
         | EntryContent::Signal { .. }
         | EntryContent::Send(_)
-        | EntryContent::Save(_) => invalid("an inline value"),
+        | EntryContent::Save(..) => invalid("an inline value"),
     }
 }
 

@@ -4,7 +4,8 @@
 //! marker with the position of the latest save. When the turn fails, those entries and the session
 //! exchange their values. A retry exchanges them back, so it reads the state from before the saves.
 
-use quorate_types::session::{StateChanges, check_state_key};
+use quorate_types::session::{StateAppends, StateChanges, check_state_keys};
+use quorate_types::state_list::segment_prefix;
 use quorate_types::workflow::{EntryContent, EntryKind, JournalWrite, NewEntry, note};
 use quorate_types::{Payload, RequestError, TaskId};
 
@@ -44,41 +45,52 @@ impl Journals {
         task: &Task,
         write: &JournalWrite,
     ) -> Result<(), RequestError> {
-        let mut new = StateChanges::new();
+        let mut all: Option<StateChanges> = None;
         for NewEntry { name, content, .. } in &write.entries {
-            let EntryContent::Save(changes) = content else { continue };
-            if task.spec.session().is_none() {
+            let EntryContent::Save(changes, appends) = content else { continue };
+            let Some(session) = task.spec.session() else {
                 return Err(RequestError::Invalid("only a turn of a session has state".to_owned()));
-            }
+            };
 
-            changes.keys().try_for_each(|key| check_state_key(key))?;
-            if !self.is_outdated(task.id, name) {
-                new.extend(changes.clone());
+            check_state_keys(changes, appends)?;
+            let new = cx.store.sessions().stored_changes(session, changes, appends);
+            if !new.keys.is_empty() && !self.is_outdated(task.id, name) {
+                new.replace_in(all.get_or_insert_with(|| self.saved_changes(task.id)));
             }
         }
-        let Some(session) = task.spec.session().filter(|_session| !new.is_empty()) else {
-            return Ok(());
-        };
+        let Some((session, all)) = task.spec.session().zip(all) else { return Ok(()) };
 
-        let replaced = self.saves(task.id).filter(|(key, _value)| new.contains_key(*key));
-        let replaced = replaced.filter_map(|(_key, value)| value);
-        cx.check_blob_cap(&task.spec.namespace, new.values().flatten(), replaced)?;
-
-        let mut all = self.saved_changes(task.id);
-        all.extend(new);
+        let earlier = self.saved_changes(task.id);
+        let added = differing(&all, &earlier);
+        cx.check_blob_cap(&task.spec.namespace, added, differing(&earlier, &all))?;
         cx.store.sessions().check_changes(session, &all, cx.kv)
     }
 
     /// Stores a checked save, unless it is outdated.
-    pub(super) fn save(&mut self, cx: &mut Ctx<'_>, task: TaskId, name: String, new: StateChanges) {
-        new.values().flatten().for_each(|value| cx.note_state(value));
-        if self.is_outdated(task, &name) {
+    pub(super) fn save(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        task: &Task,
+        name: String,
+        changes: &StateChanges,
+        appends: &StateAppends,
+    ) {
+        changes.values().flatten().chain(appends.values()).for_each(|value| cx.note_state(value));
+        let Some(session) = task.spec.session() else { return };
+        if self.is_outdated(task.id, &name) {
             return;
         }
 
-        self.store_saves(cx, task, new);
-        self.drop_notes(task, note::SAVE, &mut cx.store.journal_blobs());
-        self.append_note(cx, task, name, Some(Payload::default()));
+        let new = cx.store.sessions().stored_changes(session, changes, appends);
+        for key in &new.keys {
+            let blobs = &mut cx.store.journal_blobs();
+            self.drop_entry(task.id, &format!("{SAVED}{key}"), blobs);
+            self.drop_notes(task.id, &format!("{SAVED}{}", segment_prefix(key)), blobs);
+        }
+        self.store_saves(cx, task.id, new.values);
+
+        self.drop_notes(task.id, note::SAVE, &mut cx.store.journal_blobs());
+        self.append_note(cx, task.id, name, Some(Payload::default()));
     }
 
     fn store_saves(&mut self, cx: &mut Ctx<'_>, task: TaskId, saves: StateChanges) {
@@ -127,4 +139,13 @@ impl Journals {
         cx.store.change_state(session, saves, cx.kv);
         self.store_saves(cx, task.id, before);
     }
+}
+
+/// The values that the other changes lack.
+fn differing<'a>(
+    changes: &'a StateChanges,
+    other: &'a StateChanges,
+) -> impl Iterator<Item = &'a Payload> + Clone {
+    let differing = changes.iter().filter(|(key, value)| other.get(*key) != Some(value));
+    differing.filter_map(|(_key, value)| value.as_ref())
 }

@@ -34,7 +34,7 @@ pub(super) fn payload_of(entry: &NewEntry) -> Option<&Payload> {
         EntryContent::Child { submission, .. } | EntryContent::Send(submission) => {
             Some(&submission.spec.input)
         }
-        EntryContent::Signal { .. } | EntryContent::Sleep { .. } | EntryContent::Save(_) => None,
+        EntryContent::Signal { .. } | EntryContent::Sleep { .. } | EntryContent::Save(..) => None,
     }
 }
 

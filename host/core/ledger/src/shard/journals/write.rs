@@ -65,7 +65,7 @@ fn check_entry(new: &NewEntry) -> Result<usize, RequestError> {
         EntryContent::Signal { timeout_ms } => check_timer("timeout_ms", timeout_ms.unwrap_or(0))?,
         EntryContent::Sleep { sleep_ms } => check_timer("sleep_ms", *sleep_ms)?,
         EntryContent::Send(_) => {}
-        EntryContent::Save(_) => {
+        EntryContent::Save(..) => {
             return invalid(format!(
                 "the entry `{name}` has `state`, so it must be `$save/PLACE/N`"
             ));
@@ -275,8 +275,8 @@ impl Journals {
         let mut updated = task.clone();
         let mut has_progressed = false;
         for mut new in entries {
-            if let EntryContent::Save(changes) = new.content {
-                self.save(cx, id, new.name, changes);
+            if let EntryContent::Save(changes, appends) = &new.content {
+                self.save(cx, task, new.name, changes, appends);
                 continue;
             }
             if let Some((tries, step)) = note::failed_step(&new.name) {
@@ -295,7 +295,7 @@ impl Journals {
                 EntryContent::Signal { .. }
                 | EntryContent::Sleep { .. }
                 | EntryContent::Send(_)
-                | EntryContent::Save(_) => false,
+                | EntryContent::Save(..) => false,
             };
             let is_new = match notes {
                 Notes::Refused => self.entry(id, &new.name).is_none(),
@@ -416,7 +416,7 @@ impl Journals {
                 stored.value = Some(Payload::default());
                 send(cx, task, *turn);
             }
-            EntryContent::Save(_) => unreachable!("a save of task {} became an entry", task.id),
+            EntryContent::Save(..) => unreachable!("a save of task {} became an entry", task.id),
         }
 
         let child = stored.task;

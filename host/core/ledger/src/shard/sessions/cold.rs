@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use quorate_types::session::SessionId;
+use quorate_types::state_list::is_segment;
 use quorate_types::{Payload, TaskId};
 
 use super::records::ColdValues;
@@ -123,11 +124,12 @@ impl Sessions {
     ) {
         let Some(((first, _), (last, _))) = values.first().zip(values.last()) else { return };
         let sizes = values.iter().map(|(key, value)| (key.len() + value.len()) as u64);
+        let keys = values.iter().filter(|(key, _value)| !is_segment(key));
         let stub = ColdValues {
             place,
             first: first.as_str().into(),
             last: last.as_str().into(),
-            keys: u32::try_from(values.len()).unwrap_or(u32::MAX),
+            keys: u32::try_from(keys.count()).unwrap_or(u32::MAX),
             bytes: sizes.sum(),
         };
 

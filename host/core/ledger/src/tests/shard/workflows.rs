@@ -8,6 +8,7 @@ mod erasure;
 mod events;
 mod graphs;
 mod journal;
+mod lists;
 mod notes;
 mod pauses;
 mod removal;

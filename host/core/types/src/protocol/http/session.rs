@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::RequestError;
 use crate::id::{TaskId, Token};
-use crate::session::StateChanges;
+use crate::session::{StateAppends, StateChanges};
 use crate::task::Payload;
 use crate::task_event::{EVENT_SEQ_MAX, EventDrop, NewEvent, check_events};
 
@@ -73,6 +73,9 @@ pub struct ResultEffects {
     /// The new values of the session's state. `null` deletes its key.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub state: StateChanges,
+    /// For each list of the state, a JSON array of all items that the turn has added to it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub append: StateAppends,
     /// The events that no write has stored yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub events: Vec<EventInput>,
@@ -86,7 +89,7 @@ impl ResultEffects {
         state: StateChanges,
         events: Vec<EventInput>,
     ) -> Self {
-        Self { task, token, state, events }
+        Self { task, token, state, append: StateAppends::new(), events }
     }
 }
 

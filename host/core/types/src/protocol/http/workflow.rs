@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{EventInput, TaskInput};
 use crate::id::{TaskId, Token};
 use crate::problem::Problem;
-use crate::session::StateChanges;
+use crate::session::{StateAppends, StateChanges};
 use crate::task::Payload;
 use crate::workflow::{JournalWritten, TIMER_MS_MAX, WRITE_ENTRIES_MAX, Wait};
 
@@ -46,6 +46,9 @@ pub struct EntryInput {
     pub sleep_ms: Option<u64>,
     /// For the note `$save/PLACE/N`, the new values of the session's state. `null` deletes its key.
     pub state: Option<StateChanges>,
+    /// With `state`, a JSON array for each list of all items that the turn has added to it.
+    #[serde(default)]
+    pub append: StateAppends,
 }
 
 /// A write to a journal: `POST /v1/tasks/{id}/journal`.

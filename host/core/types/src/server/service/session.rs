@@ -50,10 +50,10 @@ pub enum SessionRequest {
     Current(SessionId, Consistency),
 }
 
-/// The values that a read of the state returns.
+/// The stored values that a read of the state returns. [`super::StateReader`] puts lists together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StateQuery {
-    /// The value of this key, if it has one.
+    /// The value of this key, if it has one, and the latest segments of a list.
     Key(String),
     /// A page of the values after this key. The first page follows the empty key.
     After(String),

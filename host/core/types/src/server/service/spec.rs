@@ -7,14 +7,14 @@ use crate::deployment::DeploymentRequest;
 use crate::doctor::FEATURE_LEVEL_DOCTOR as DOCTOR;
 use crate::feature_level::FEATURE_LEVEL_COMPACTION as COMPACTION;
 use crate::feature_level::{
-    FEATURE_LEVEL_ACCESS as ACCESS, FEATURE_LEVEL_BACKUPS as BACKUPS,
-    FEATURE_LEVEL_FAILURE_HANDLING as FAILURES, FEATURE_LEVEL_IDEMPOTENCY as IDEMPOTENCY,
-    FEATURE_LEVEL_PAUSES as PAUSES, FEATURE_LEVEL_QUEUES as QUEUES, FEATURE_LEVEL_QUOTAS as QUOTAS,
-    FEATURE_LEVEL_REPLAY as REPLAY, FEATURE_LEVEL_RESTRICTIONS as RESTRICTIONS,
-    FEATURE_LEVEL_ROTATION as ROTATION, FEATURE_LEVEL_ROUTING as ROUTING,
-    FEATURE_LEVEL_SECRETS as SECRETS, FEATURE_LEVEL_SESSION_PACKS as SESSION_PACKS,
-    FEATURE_LEVEL_SESSIONS as SESSIONS, FEATURE_LEVEL_SETUP as SETUP,
-    FEATURE_LEVEL_STREAMS as STREAMS, FEATURE_LEVEL_SWARMS as SWARMS,
+    FEATURE_LEVEL_ACCESS as ACCESS, FEATURE_LEVEL_APPENDS as APPENDS,
+    FEATURE_LEVEL_BACKUPS as BACKUPS, FEATURE_LEVEL_FAILURE_HANDLING as FAILURES,
+    FEATURE_LEVEL_IDEMPOTENCY as IDEMPOTENCY, FEATURE_LEVEL_PAUSES as PAUSES,
+    FEATURE_LEVEL_QUEUES as QUEUES, FEATURE_LEVEL_QUOTAS as QUOTAS, FEATURE_LEVEL_REPLAY as REPLAY,
+    FEATURE_LEVEL_RESTRICTIONS as RESTRICTIONS, FEATURE_LEVEL_ROTATION as ROTATION,
+    FEATURE_LEVEL_ROUTING as ROUTING, FEATURE_LEVEL_SECRETS as SECRETS,
+    FEATURE_LEVEL_SESSION_PACKS as SESSION_PACKS, FEATURE_LEVEL_SESSIONS as SESSIONS,
+    FEATURE_LEVEL_SETUP as SETUP, FEATURE_LEVEL_STREAMS as STREAMS, FEATURE_LEVEL_SWARMS as SWARMS,
     FEATURE_LEVEL_TASK_SEARCH as TASK_SEARCH, FEATURE_LEVEL_TREE_REMOVAL as TREE_REMOVAL,
     FEATURE_LEVEL_WORKERS as WORKERS, FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
 };
@@ -26,7 +26,7 @@ use crate::quota::QuotaRequest;
 use crate::schedule::ScheduleRequest;
 use crate::secret::SecretRequest;
 use crate::swarm::SwarmRequest;
-use crate::worker::{FEATURE_LEVEL_HANDLERS as HANDLERS, WorkerRequest};
+use crate::worker::{AttemptEnd, FEATURE_LEVEL_HANDLERS as HANDLERS, WorkerRequest};
 use OpKind::{Command, Other, Read, Status};
 use WorkerNodeRead::{OwnCopy, Server, ServerOrCopy};
 
@@ -113,6 +113,8 @@ impl Request {
             // Sessions and events.
             Self::Submit(batch) if batch.iter().any(|one| one.spec.session.is_some()) =>
                 op("a session", SESSIONS, WORKER, UNAUDITED, Other),
+            Self::Worker(WorkerRequest::Finish { attempts, .. }) if attempts.iter().any(AttemptEnd::appends) =>
+                op("appending to a list", APPENDS, WORKER, UNAUDITED, Other),
             Self::Worker(WorkerRequest::Finish { attempts, .. }) if attempts.iter().any(|end| end.effects.is_some()) =>
                 op("a result with state or events", SESSIONS, WORKER, UNAUDITED, Other),
             Self::Session(

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_types::progress::Progress;
 use quorate_types::run::Pause;
 use quorate_types::service::{
-    Consistency, NodePhase, Publication, StateQuery, WorkflowRequest, op,
+    Consistency, NodePhase, Publication, StateQuery, StateReader, WorkflowRequest, op,
 };
 use quorate_types::session::StatePage;
 use quorate_types::task_event::EventsPublished;
@@ -68,18 +68,22 @@ impl JournalEnv for AgentEnvironment {
     }
 
     fn state(&self, task: TaskId, token: Token, query: StateQuery) -> Action<'_, StatePage> {
-        let read = move |consistency| {
-            let read = op::turn_state(task, token, query.clone(), consistency);
+        let read = move |query, consistency| {
+            let read = op::turn_state(task, token, query, consistency);
             async move { self.shared_env.service()?.send(read, REQUEST_TIMEOUT_MS).await }
         };
-
-        Box::pin(async move {
+        let page = move |query: StateQuery| async move {
             // Any copy that has the lease is right, and one that lags behind it refuses.
-            match read(Consistency::Stale).await {
+            match read(query.clone(), Consistency::Stale).await {
                 Ok(page) => Ok(page),
-                Err(_lagging) => persist(|| read(Consistency::Linearizable)).await,
+                Err(_lagging) => persist(|| read(query.clone(), Consistency::Linearizable)).await,
             }
-        })
+        };
+        let blob = move |digest| {
+            persist(move || async move { self.shared_env.service()?.get_blob(digest).await })
+        };
+
+        Box::pin(async move { StateReader { page, blob }.read(&query, None).await })
     }
 
     fn publish(&self, publication: Publication) -> Action<'_, EventsPublished> {

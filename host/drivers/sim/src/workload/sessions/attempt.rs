@@ -99,7 +99,7 @@ impl Attempt {
         }
 
         let state = self.script.changes(&state, self.token);
-        let effects = Effects { state, events: self.emitter.take(&[]) };
+        let effects = Effects { state, events: self.emitter.take(&[]), ..Effects::default() };
         if self.draws(150_000) {
             self.complete(effects.clone()).await?;
         }
@@ -242,7 +242,7 @@ impl Attempt {
         let events = self.emitter.take(&[seq]);
         let outcome = if self.script.session().is_some() && self.rng.bernoulli(700_000) {
             let state = [("zombie".to_owned(), Some(Payload::default()))].into();
-            self.complete(Effects { state, events }).await
+            self.complete(Effects { state, events, ..Effects::default() }).await
         } else {
             self.write(Vec::new(), events, None).await
         };

@@ -29,7 +29,8 @@ impl Run {
         self.thaw_all();
         let lease = self.lease(id);
         let state = [("key".into(), Some(text(value)))].into();
-        self.commit(lease, Effects { state, events: vec![event(1, value)] }).unwrap();
+        self.commit(lease, Effects { state, events: vec![event(1, value)], ..Effects::default() })
+            .unwrap();
         id
     }
 
@@ -39,7 +40,7 @@ impl Run {
         drafts.into_iter().map(|it| ShardCommand::AdoptSessionPack(it.pack)).collect()
     }
 
-    fn freeze_all(&mut self) {
+    pub(super) fn freeze_all(&mut self) {
         self.apply(ShardCommand::UseDisk);
         self.store_session_packs().into_iter().for_each(|command| _ = self.apply(command));
         self.restart();
@@ -54,11 +55,11 @@ impl Run {
         read
     }
 
-    fn loaded(&self, read: SessionRead) -> Ledger {
+    pub(super) fn loaded(&self, read: SessionRead) -> Ledger {
         Ledger::clone(self.load(read).into_views().group(GroupId::SYSTEM).unwrap())
     }
 
-    fn thaw_all(&mut self) {
+    pub(super) fn thaw_all(&mut self) {
         let next =
             |ledger: &Ledger| ledger.waking_sessions().find(|it| ledger.may_thaw(it)).cloned();
         while let Some(id) = next(&self.ledger) {
@@ -68,7 +69,7 @@ impl Run {
         }
     }
 
-    fn whole_state(&self, name: &str) -> BTreeMap<String, Payload> {
+    pub(super) fn whole_state(&self, name: &str) -> BTreeMap<String, Payload> {
         let mut values = BTreeMap::new();
         let mut cursor = Some(String::new());
         while let Some(query) = cursor.map(StateQuery::After) {
@@ -184,7 +185,7 @@ fn large_state_moves_in_parts_and_keeps_its_blobs_and_attachments() {
     for some in Vec::from_iter(state.clone()).chunks(8) {
         let lease = run.begin_turn("a");
         let state = some.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
-        run.commit(lease, Effects { state, events: Vec::new() }).unwrap();
+        run.commit(lease, Effects { state, ..Effects::default() }).unwrap();
     }
 
     run.freeze_all();

@@ -6,7 +6,10 @@ use quorate_types::{Digest, Payload, RequestError};
 use super::*;
 
 pub(super) fn save(position: &str, value: Option<Payload>) -> NewEntry {
-    NewEntry::new(format!("$save/{position}"), EntryContent::Save([("key".into(), value)].into()))
+    NewEntry::new(
+        format!("$save/{position}"),
+        EntryContent::Save([("key".into(), value)].into(), [].into()),
+    )
 }
 
 #[test]
@@ -43,7 +46,7 @@ fn completion_commits_the_saves_under_its_own_changes() {
 
     let lease = run.begin_turn("a");
     run.write_newest(adds(lease, [save("0/1", Some(text("draft")))]));
-    run.commit(lease, Effects { state: [("key".into(), None)].into(), events: Vec::new() })
+    run.commit(lease, Effects { state: [("key".into(), None)].into(), ..Effects::default() })
         .unwrap();
     assert_eq!(run.value("a"), None);
     assert_eq!(run.ledger.shard.journals().size(lease.0).entries, 1, "only the marker is left");

@@ -43,7 +43,7 @@ impl Run {
     }
 
     pub(super) fn set(&mut self, lease: Lease, value: Option<Payload>) -> Result<(), RequestError> {
-        self.commit(lease, Effects { state: [("key".into(), value)].into(), events: Vec::new() })
+        self.commit(lease, Effects { state: [("key".into(), value)].into(), ..Effects::default() })
     }
 
     pub(super) fn value(&self, name: &str) -> Option<Payload> {
@@ -361,7 +361,7 @@ fn turn_with_steps_waits_for_memory_while_other_turns_complete() {
     let mut run = Run::new();
     let over_half = || {
         let values = (0..20).map(|key| (key.to_string(), Some(text(&"x".repeat(60_000)))));
-        Effects { state: values.collect(), events: Vec::new() }
+        Effects { state: values.collect(), ..Effects::default() }
     };
     let finish = |run: &mut Run, (id, token): Lease| {
         let end = AttemptEnd::new(id, token, Ok(text("done")));
