@@ -7,6 +7,7 @@ pub(crate) mod audit;
 pub(crate) mod body;
 pub(crate) mod broadcasts;
 pub(crate) mod connection;
+pub(crate) mod cors;
 pub(crate) mod error;
 pub(crate) mod headers;
 pub(crate) mod id_generator;

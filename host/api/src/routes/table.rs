@@ -24,13 +24,13 @@ use super::plugins::{self, policies};
 use super::stream::{self, stream_fallback};
 use super::tasks::{
     self, journal, listing, queues, quotas, remove, schedules, select, sessions, submit,
-    task_events, task_output, task_wait, task_watch,
+    task_events, task_output, task_wait, task_watch, tickets,
 };
 use super::{blobs, openapi};
 use crate::server::admission::NewWork;
 use crate::server::answer::{describe, describe_with_body};
 use crate::server::middleware::{HEALTH_PATH, READY_PATH};
-use crate::server::route::{Audited, Effect, Method, Param, Route, Scope};
+use crate::server::route::{Audited, Effect, Method, Param, Route, Scope, TicketUse};
 
 /// Starts a row: `route!(METHOD PATH, ROLE, SCOPE, HANDLER(MORE_ARGUMENTS), DESCRIPTION)`. The word
 /// `body` as the first argument stands for the parsed JSON body.
@@ -160,7 +160,8 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Get "/v1/tasks/{id}/state", VIEWER, Task, sessions::turn_state(),
         "get the state that a leased turn sees").params(&[LEASE_TOKEN, STATE_KEY, LAST_ITEMS, CURSOR]),
     route!(Post "/v1/sessions/{capability}/{name}/turns", WORKER, Namespace, submit::turn(body),
-        "send a message to a session, with the fields of a task").gate(NewWork::Submission).names_leader(),
+        "send a message to a session, with the fields of a task")
+        .gate(NewWork::Submission).names_leader().ticket(TicketUse::Send),
     route!(Get "/v1/sessions", VIEWER, Namespace, sessions::list(), "list sessions")
         .params(&[SESSION_CAPABILITY, SESSION_SEARCH, LIMIT, CURSOR, CONSISTENCY]),
     route!(Get "/v1/sessions/{capability}/{name}", VIEWER, Namespace, sessions::one(),
@@ -168,11 +169,14 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Get "/v1/sessions/{capability}/{name}/state", VIEWER, Namespace, sessions::state(),
         "get a session's state").params(&[STATE_KEY, LAST_ITEMS, CURSOR, CONSISTENCY]),
     route!(Get "/v1/sessions/{capability}/{name}/events", VIEWER, Namespace, task_events::of_session(),
-        "SSE: the events of a session's turns").params(&[AFTER_OFFSET, FOLLOW]),
+        "SSE: the events of a session's turns")
+        .params(&[AFTER_OFFSET, FOLLOW]).ticket(TicketUse::Events),
     route!(Post "/v1/sessions/{capability}/{name}/signal", WORKER, Namespace, sessions::signal(body),
-        "send a signal to the turn that awaits it: {name, value, turn}"),
+        "send a signal to the turn that awaits it: {name, value, turn}").ticket(TicketUse::Signal),
     route!(Post "/v1/sessions/{capability}/{name}/stop", WORKER, Namespace, sessions::stop(body),
-        "stop a turn, by default the current one: {turn}"),
+        "stop a turn, by default the current one: {turn}").ticket(TicketUse::Stop),
+    route!(Post "/v1/sessions/{capability}/{name}/tickets", WORKER, Namespace, tickets::issue(body),
+        "get a ticket for a browser: {ttl_ms, allow, signals}").effect(Effect::Read),
     route!(Post "/v1/sessions/{capability}/{name}/settings", WORKER, Namespace, sessions::configure(body),
         "change a session's settings: {idle_ms, events_ms}").audited(Audited::Always),
     route!(Delete "/v1/sessions/{capability}/{name}", OPERATOR, Namespace, sessions::remove(),

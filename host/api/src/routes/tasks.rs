@@ -15,6 +15,7 @@ pub(super) mod task_events;
 pub(super) mod task_output;
 pub(super) mod task_wait;
 pub(super) mod task_watch;
+pub(super) mod tickets;
 
 use quorate_types::http::{
     EventInput, ExplanationResponse, Fail, ProgressResponse, Renew, Renewed, label_warning,

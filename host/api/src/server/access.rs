@@ -2,6 +2,7 @@
 
 mod freshness;
 mod jwt;
+pub(crate) mod ticket;
 
 use std::io;
 use std::sync::Arc;
@@ -17,15 +18,19 @@ use http_body_util::{BodyExt as _, StreamBody};
 use quorate_types::ErrorCode;
 use quorate_types::access::{ADMIN_ACTOR, Role, TokenInfo, hash_backup_secret, hash_secret};
 use quorate_types::problem::{PERMISSION_DENIED, Problem, ProblemKind};
+use quorate_types::ticket::{TICKET_PREFIX, TicketClaims, TicketIssuer};
 use quorate_types::{Digest, GroupId, Request, RequestError, Time, parse};
 use tokio::time::Instant;
 
 pub(crate) use self::freshness::Freshness;
+use crate::server::options::Secret;
 use crate::server::route::{Route, Scope};
 use crate::server::{Api, ApiError, Shared};
 
 /// The start of every token that the cluster issues.
 pub(crate) const TOKEN_PREFIX: &str = "qtok1-";
+
+const TICKET_ACTOR: &str = "(ticket)";
 
 const REPLACED: &str = "the admin token was replaced by a rotation of the cluster secret";
 
@@ -49,6 +54,8 @@ pub(crate) enum Access {
     Token(Arc<(Digest, TokenInfo)>),
     /// The holder of a JWT, with the fingerprint of the key that signed it.
     Jwt(Arc<(Digest, TokenInfo)>),
+    /// The holder of a ticket for one session. The caller has no role.
+    Ticket(Arc<TicketClaims>),
 }
 
 pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
@@ -68,9 +75,13 @@ fn denied(reason: &str) -> RequestError {
     RequestError::Denied(ErrorCode::PermissionDenied.mark(&format!("{PERMISSION_DENIED}{reason}")))
 }
 
+/// The time that the voters agree on.
+pub(crate) fn cluster_now(api: &Api) -> Time {
+    api.node.cluster_time(Time::ZERO + SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
+}
+
 fn check_unexpired(api: &Api, token: &TokenInfo) -> Result<(), ApiError> {
-    let now = Time::ZERO + SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    if token.is_expired(api.node.cluster_time(now)) {
+    if token.is_expired(cluster_now(api)) {
         return Err(unauthorized(format!("token `{}` has expired", token.name)));
     }
     Ok(())
@@ -124,6 +135,9 @@ impl Access {
             }
             return Ok(access);
         }
+        if token.starts_with(TICKET_PREFIX) {
+            return ticket::authenticate(api, token).await;
+        }
         if jwt::is_jwt(token) {
             return jwt::look_up_with_new_keys(api, token).await;
         }
@@ -147,24 +161,51 @@ impl Access {
         Self::look_up(api, token)?.ok_or_else(unknown)
     }
 
-    const fn is_issued(&self) -> bool {
-        matches!(self, Self::Token(_) | Self::Backup(_))
+    /// Whether the caller depends on a token that the cluster can revoke.
+    fn is_issued(&self) -> bool {
+        match self {
+            Self::Token(_) | Self::Backup(_) => true,
+            Self::Ticket(claims) => matches!(claims.issuer, TicketIssuer::Token(_)),
+            Self::Anonymous | Self::Admin(_) | Self::Jwt(_) => false,
+        }
+    }
+
+    pub(crate) fn ticket(&self) -> Option<&TicketClaims> {
+        if let Self::Ticket(claims) = self { Some(claims) } else { None }
+    }
+
+    /// The credential that a ticket for this caller depends on.
+    pub(crate) fn ticket_issuer(&self) -> Result<TicketIssuer, RequestError> {
+        match self {
+            Self::Admin(hash) => Ok(TicketIssuer::Admin(Secret::alias(hash))),
+            Self::Token(token) => Ok(TicketIssuer::Token(token.0)),
+            Self::Jwt(token) => Ok(TicketIssuer::Jwt(token.0)),
+            Self::Anonymous | Self::Backup(_) | Self::Ticket(_) => {
+                Err(denied("a ticket needs a token with a role"))
+            }
+        }
     }
 
     pub(crate) fn token(&self) -> Option<&TokenInfo> {
         match self {
             Self::Token(token) | Self::Backup(token) | Self::Jwt(token) => Some(&token.1),
-            Self::Anonymous | Self::Admin(_) => None,
+            Self::Anonymous | Self::Admin(_) | Self::Ticket(_) => None,
         }
     }
 
     /// The caller's name in the audit log.
     pub(crate) fn actor(&self) -> &str {
+        if self.ticket().is_some() {
+            return TICKET_ACTOR;
+        }
         self.token().map_or(ADMIN_ACTOR, |token| &token.name)
     }
 
     /// The first namespace that the caller is limited to, or `None` if it is not limited.
     pub(crate) fn home_namespace(&self) -> Option<&str> {
+        if let Some(claims) = self.ticket() {
+            return Some(claims.session.namespace());
+        }
         self.token()?.namespaces.first().map(String::as_str)
     }
 
@@ -173,6 +214,9 @@ impl Access {
     }
 
     pub(crate) fn allows(&self, namespace: &str) -> bool {
+        if let Some(claims) = self.ticket() {
+            return claims.session.namespace() == namespace;
+        }
         self.token().is_none_or(|token| token.allows(namespace))
     }
 
@@ -183,6 +227,7 @@ impl Access {
             Self::Backup(token) => {
                 return Err(denied(&format!("token `{}` may only take backups", token.1.name)));
             }
+            Self::Ticket(_) => return Err(ticket::refuses(what)),
             Self::Admin(_) => Role::Admin,
             Self::Token(token) | Self::Jwt(token) => token.1.role,
         };
@@ -211,6 +256,9 @@ impl Access {
     /// Checks everything about a route that does not depend on the request.
     pub(crate) fn check_route(&self, route: &Route) -> Result<(), RequestError> {
         let Some(needed) = route.role else { return Ok(()) };
+        if let Some(claims) = self.ticket() {
+            return ticket::check_route(claims, Some(route));
+        }
         if route.for_backups && matches!(self, Self::Backup(_)) {
             return Ok(());
         }
@@ -264,6 +312,7 @@ impl Access {
                 return Err(unauthorized(REPLACED));
             }
             Self::Anonymous | Self::Admin(_) => return Ok(()),
+            Self::Ticket(claims) => return ticket::check_valid(api, claims),
             Self::Jwt(token) => return jwt::check_valid(api, &token.0, &token.1),
             Self::Token(token) | Self::Backup(token) => token,
         };

@@ -9,6 +9,7 @@ use quorate_types::error::check_size;
 use quorate_types::idempotency::{Idempotency, KeyOwner};
 use quorate_types::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX};
 use quorate_types::service::{TypedRequest, op};
+use quorate_types::session::SessionId;
 use quorate_types::{Digest, Request, cbor};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -29,6 +30,11 @@ pub(crate) fn key_of(route: &Route, headers: &HeaderMap) -> Result<Option<String
         check_size("the Idempotency-Key", key.len(), KEY_BYTES_MAX)?;
         non_empty("the Idempotency-Key", key)
     })
+}
+
+/// The key that stands for a ticket's own, so that it meets no other session's keys.
+pub(crate) fn in_session(session: &SessionId, key: &str) -> String {
+    format!("ticket/{}", Digest::of(&cbor::encode(&(session, key))))
 }
 
 /// Decodes a string of RFC 9651, section 3.3.3. Text that starts with no quote is taken as it is.

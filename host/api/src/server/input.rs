@@ -18,11 +18,12 @@ use quorate_types::http::{
 use quorate_types::kv::key::check_namespace;
 use quorate_types::kv::{KvRead, KvReadResult};
 use quorate_types::service::{Consistency, TypedRequest, op};
+use quorate_types::session::SessionId;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::text::clipped;
 use serde::de::DeserializeOwned;
 
-use crate::server::access::Access;
+use crate::server::access::{Access, ticket};
 use crate::server::admission::{NewWork, Permit};
 use crate::server::params::{Params, Parse, parsed};
 use crate::server::preconditions::Preconditions;
@@ -80,6 +81,7 @@ pub(crate) async fn dispatch(
                 response.headers_mut().append(HEADER_WARNING, ascii(warning));
             }
             if route.names_leader
+                && input.access.ticket().is_none()
                 && response.status().is_success()
                 && let Some(url) = input.api.node.leader_url()
                 && let Ok(url) = HeaderValue::try_from(url)
@@ -136,13 +138,24 @@ impl Input {
         params.text("namespace").filter(|_name| !route.lenient).map(check_namespace).transpose()?;
         let headers = &parts.headers;
         headers::check_plain_body(headers)?;
+
+        let mut key = idempotency::key_of(route, headers)?;
+        if let Some(claims) = access.ticket() {
+            let own = &claims.session;
+            let namespace = params.text("namespace").unwrap_or(own.namespace());
+            if SessionId::new(namespace, &segment, &subresource) != *own {
+                return Err(ticket::refuses("another session").into());
+            }
+            key = key.map(|key| idempotency::in_session(own, &key));
+        }
+
         Ok(Self {
             api,
             access,
             trace,
             preconditions: Preconditions::of(route, headers)?,
             shape: headers::one(headers, HEADER_API_VERSION, Shape::of_header)?.unwrap_or_default(),
-            key: idempotency::key_of(route, headers)?,
+            key,
             key_is_capped: route.role < Some(Role::Operator),
             segment,
             subresource,
@@ -192,9 +205,10 @@ impl Input {
         parsed("the path", &self.segment)
     }
 
-    /// The namespace that the query names, if any.
+    /// The namespace that the query or the caller's ticket names, if any.
     pub(crate) fn named_namespace(&self) -> Option<&str> {
-        self.params.text("namespace")
+        let of_ticket = || Some(self.access.ticket()?.session.namespace());
+        self.params.text("namespace").or_else(of_ticket)
     }
 
     pub(crate) fn namespace(&self) -> String {

@@ -8,7 +8,7 @@ use std::time::Instant;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::header::{CONNECTION, CONTENT_LENGTH, HOST, HeaderName, HeaderValue, ORIGIN};
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, Uri};
+use axum::http::{HeaderMap, Method, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use http_body::Body as _;
@@ -16,11 +16,13 @@ use quorate_types::TraceId;
 use quorate_types::http::{HEADER_DRAINING, HEADER_TRACE, TraceParent};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::service::NodePhase;
+use quorate_types::ticket::TICKET_PREFIX;
 use tracing::Instrument as _;
 
-use crate::server::access::{Access, bearer};
+use crate::server::access::{Access, bearer, ticket};
 use crate::server::audit::AuditLine;
 use crate::server::connection::{Slot, run_within_budget};
+use crate::server::cors::AllowedOrigin;
 use crate::server::error::{ApiError, render};
 use crate::server::route::Route;
 use crate::server::spans::{run_in_span, warn_of_tracestate};
@@ -43,6 +45,13 @@ pub(crate) async fn middleware(
 ) -> Response {
     let (matched, slot) = (request.extensions().get::<MatchedPath>().cloned(), Slot::of(&request));
     let route = matched.as_ref().map_or("none", MatchedPath::as_str);
+    if request.method() == Method::OPTIONS {
+        let row = table.iter().find(|row| row.path == route && row.ticket.is_some());
+        if let Some(origin) = AllowedOrigin::of(&api, row, request.headers()) {
+            return origin.preflight();
+        }
+    }
+
     let row = table.iter().find(|row| row.path == route && row.method.serves(request.method()));
     let run = |access, trace, mut request: Request| {
         request.extensions_mut().insert::<Access>(access);
@@ -70,7 +79,8 @@ pub(crate) async fn around<F: Future<Output = Response> + Send>(
         let method = request.method().clone();
         let audit = row.and_then(|row| AuditLine::attach(api, row, trace, &mut request));
 
-        let admitted = admit(api, request.headers(), request.uri()).await;
+        let origin = AllowedOrigin::of(api, row, request.headers());
+        let admitted = admit(api, row, origin.as_ref(), request.headers(), request.uri()).await;
         let response = match admitted {
             Ok(access) => {
                 if let Some(audit) = &audit {
@@ -98,6 +108,9 @@ pub(crate) async fn around<F: Future<Output = Response> + Send>(
 
         let mut response = finish_response(response, parent);
         announce_drain(&mut response, api.node.phase());
+        if let Some(origin) = origin {
+            origin.share(&mut response);
+        }
 
         let (status, took) = (response.status().as_u16(), started.elapsed());
         api.metrics.record(method.as_str(), route, status, took);
@@ -122,31 +135,52 @@ fn trace_parent(api: &Api, headers: &HeaderMap) -> (TraceParent, Option<TracePar
     (given.map_or(TraceParent::sampled(fresh, span), |given| TraceParent { span, ..given }), given)
 }
 
-async fn admit(api: &Api, headers: &HeaderMap, uri: &Uri) -> Result<Access, ApiError> {
+async fn admit(
+    api: &Api,
+    row: Option<&Route>,
+    origin: Option<&AllowedOrigin>,
+    headers: &HeaderMap,
+    uri: &Uri,
+) -> Result<Access, ApiError> {
     // A probe addresses a node by whatever name or address it knows, and must not wait for a quorum.
     if [HEALTH_PATH, READY_PATH].contains(&uri.path()) {
         let known = bearer(headers).and_then(|token| Access::look_up(api, token).ok()?);
         return Ok(known.unwrap_or_default());
     }
-    check_host(api, headers, uri)?;
+
+    // A token of the cluster has no place in another site's page.
+    let has_ticket = || bearer(headers).is_some_and(|token| token.starts_with(TICKET_PREFIX));
+    check_host(api, headers, uri, origin.is_some() && has_ticket())?;
     if crate::ui::serves(uri.path()) {
         return Ok(Access::Anonymous);
     }
-    Access::authenticate(api, headers).await
+
+    let access = Access::authenticate(api, headers).await?;
+    if let Some(claims) = access.ticket() {
+        ticket::check_route(claims, row)?;
+    }
+    Ok(access)
 }
 
 /// Blocks DNS rebinding. A foreign page can make a browser send requests here through a name that
 /// resolves to this address, but `Host` or `Origin` then names the foreign site.
-fn check_host(api: &Api, headers: &HeaderMap, uri: &Uri) -> Result<(), ApiError> {
+fn check_host(
+    api: &Api,
+    headers: &HeaderMap,
+    uri: &Uri,
+    is_origin_allowed: bool,
+) -> Result<(), ApiError> {
     let allowed = |host: &str| {
         is_loopback(host) || api.options.allowed_hosts.iter().any(|pattern| matches(pattern, host))
     };
     let text = |name| headers.get(name).map(|header| header.to_str().unwrap_or("?"));
     let host = uri.authority().map(Authority::as_str).or_else(|| text(HOST)).unwrap_or_default();
-    let foreign = if !allowed(without_port(host)) {
-        format!("host `{host}`")
-    } else if let Some(origin) = text(ORIGIN).filter(|origin| !allowed(of_origin(origin))) {
-        format!("origin `{origin}`")
+    let origin = text(ORIGIN).filter(|origin| !is_origin_allowed && !allowed(of_origin(origin)));
+
+    let (foreign, other_way) = if !allowed(without_port(host)) {
+        (format!("host `{host}`"), "")
+    } else if let Some(origin) = origin {
+        (format!("origin `{origin}`"), "; a page with a ticket needs `api.allowed_origins`")
     } else {
         return Ok(());
     };
@@ -154,7 +188,7 @@ fn check_host(api: &Api, headers: &HeaderMap, uri: &Uri) -> Result<(), ApiError>
         ProblemKind::Forbidden,
         format!("{foreign} is not allowed"),
         format!(
-            "use a loopback address or one of {}, or add the name to `api.allowed_hosts`",
+            "use a loopback address or one of {}, or add the name to `api.allowed_hosts`{other_way}",
             api.options.allowed_hosts.join(", ")
         ),
     )))

@@ -74,6 +74,16 @@ impl Secret {
         self.tokens.read().iter().any(|(_secret, known)| known.0.ct_eq(&hash.0).into())
     }
 
+    /// A name for a token that a ticket may show to its holder.
+    pub(crate) fn alias(hash: &Digest) -> Digest {
+        Digest::of(&[b"quorate admin alias 1\n", &hash.0[..]].concat())
+    }
+
+    /// The hash of the accepted token that has this alias.
+    pub(crate) fn with_alias(&self, alias: &Digest) -> Option<Digest> {
+        self.tokens.read().iter().map(|(_secret, hash)| *hash).find(|it| Self::alias(it) == *alias)
+    }
+
     /// The cluster secret that an accepted token derives from.
     pub(crate) fn secret_of(&self, hash: &Digest) -> Option<SecretId> {
         self.tokens.read().iter().find(|(_secret, known)| known == hash)?.0
@@ -109,6 +119,8 @@ pub struct ApiOptions {
     pub cluster: String,
     /// Host names, without ports, that requests may use.
     pub allowed_hosts: Vec<String>,
+    /// The origins whose pages may use tickets, as browsers spell them, or `*` for all.
+    pub allowed_origins: Vec<String>,
     /// The server's certificate. Without one, the server speaks plain HTTP.
     pub tls: Option<Tls>,
     /// Built-in policies, by name.
@@ -151,6 +163,7 @@ impl ApiOptions {
             token,
             jwt: None,
             allowed_hosts: ["127.0.0.1", "localhost", "[::1]"].map(str::to_owned).into(),
+            allowed_origins: Vec::new(),
             cluster: "local".to_owned(),
             tls: None,
             builtins: BTreeMap::new(),

@@ -106,6 +106,17 @@ pub(crate) enum Audited {
     Always,
 }
 
+/// The permission that a ticket needs for a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum TicketUse {
+    Events,
+    Send,
+    Stop,
+    /// The handler checks the signal's name.
+    Signal,
+}
+
 /// The request body that a route reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -198,6 +209,8 @@ pub(crate) struct Route {
     pub(crate) audited: Audited,
     /// Whether a token that is restricted to backups may use the route.
     pub(crate) for_backups: bool,
+    /// The permission with which a ticket may use the route, for the session in the path.
+    pub(crate) ticket: Option<TicketUse>,
     /// Whether a write can succeed while the system group has no quorum.
     pub(crate) without_quorum: bool,
     pub(crate) body: BodyKind,
@@ -263,6 +276,7 @@ impl Route {
             effect,
             audited,
             for_backups: false,
+            ticket: None,
             without_quorum: false,
             body: BodyKind::None,
             preconditions: false,
@@ -301,6 +315,10 @@ impl Route {
 
     pub(crate) const fn for_backups(self) -> Self {
         Self { for_backups: true, ..self }
+    }
+
+    pub(crate) const fn ticket(self, permission: TicketUse) -> Self {
+        Self { ticket: Some(permission), ..self }
     }
 
     pub(crate) const fn gate(self, work: NewWork) -> Self {

@@ -9,6 +9,7 @@ use quorate_types::{NodeService, Request, RequestError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::server::access::Freshness;
+use crate::server::access::ticket::TicketStreams;
 use crate::server::admission::{Admission, NewWork};
 use crate::server::audit::AnonymousLines;
 use crate::server::broadcasts::Broadcasts;
@@ -37,6 +38,7 @@ pub(crate) struct Api {
     pub(crate) broadcasts: Broadcasts,
     pub(crate) anonymous_lines: Mutex<AnonymousLines>,
     pub(crate) token_freshness: Freshness,
+    pub(crate) ticket_streams: TicketStreams,
     streams: Arc<Semaphore>,
     native_streams: Arc<Semaphore>,
     blob_units: Arc<Semaphore>,
@@ -65,6 +67,7 @@ impl Api {
             broadcasts: Broadcasts::default(),
             anonymous_lines: Mutex::default(),
             token_freshness: Freshness::default(),
+            ticket_streams: TicketStreams::default(),
             streams: Arc::new(Semaphore::new(options.streams_max)),
             native_streams: Arc::new(Semaphore::new(options.sessions_max)),
             blob_units: Arc::new(Semaphore::new(units)),

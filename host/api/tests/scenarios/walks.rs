@@ -44,6 +44,7 @@ const SAMPLES: &[(&str, &str, &str)] = &[
     ("POST /v1/sessions/{capability}/{name}/turns", "", r#"{"input": "r"}"#),
     ("POST /v1/sessions/{capability}/{name}/signal", "", r#"{"name": "s", "value": "r"}"#),
     ("POST /v1/sessions/{capability}/{name}/stop", "", r#"{"turn": "TASK"}"#),
+    ("POST /v1/sessions/{capability}/{name}/tickets", "", r#"{"allow": ["events"]}"#),
     ("POST /v1/sessions/{capability}/{name}/settings", "", r#"{"idle_ms": 5}"#),
     ("PUT /v1/quotas/{name}", "", r#"{"queue": "a", "rate": "20/s"}"#),
     ("POST /v1/schedules", "", r#"{"name": "s", "cron": "@daily", "task": {"queue": "a"}}"#),

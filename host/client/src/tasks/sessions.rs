@@ -12,6 +12,7 @@ use quorate_types::session::{
     LABEL_SESSION, SessionId, SessionPage, SessionSettings, SessionView, StatePage,
 };
 use quorate_types::task::NAMESPACE_DEFAULT;
+use quorate_types::ticket::{SessionTicket, TicketRequest};
 use quorate_types::view::{Submitted, TaskView};
 use quorate_types::{Payload, RequestError, TaskId, TaskSpec};
 use reqwest::Method;
@@ -165,6 +166,13 @@ impl Session {
     pub async fn stop(&self, turn: Option<TaskId>) -> Result<Option<TaskId>, ClientError> {
         let request = request(Method::POST, &self.id, Some("stop"))?.json(&StopTurn::new(turn))?;
         Ok(self.client.send::<StopTurn>(self.client.once(request)).await?.turn)
+    }
+
+    /// Gets a ticket, with which a browser can use this session alone. It costs no commit, and ends
+    /// with this client's token at the latest. Requires feature level 27.
+    pub async fn ticket(&self, wanted: &TicketRequest) -> Result<SessionTicket, ClientError> {
+        let request = request(Method::POST, &self.id, Some("tickets"))?.json(wanted)?;
+        self.client.send(self.client.once(request)).await
     }
 
     /// Reads a value of the state as JSON. A session that does not exist has none.

@@ -34,6 +34,7 @@ pub mod swarm;
 pub mod task;
 pub mod task_event;
 pub mod task_info;
+pub mod ticket;
 pub mod view;
 pub mod worker;
 pub mod workflow;

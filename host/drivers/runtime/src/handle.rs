@@ -342,6 +342,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         self.parts.groups.view(GroupId::SYSTEM).access_list().tokens
     }
 
+    fn server_key(&self, server: NodeId) -> Option<Digest> {
+        self.parts.groups.view(GroupId::SYSTEM).member_list().server_key(server)
+    }
+
     fn restrictions(&self) -> Restrictions {
         self.parts.groups.view(GroupId::SYSTEM).member_list().restrictions().clone()
     }

@@ -12,12 +12,13 @@ use quorate_types::service::{
 };
 use quorate_types::session::{SessionId, SessionPage, SessionSettings, SessionView, StatePage};
 use quorate_types::workflow::Signal;
-use quorate_types::{Request, TaskId, Token};
+use quorate_types::{Payload, Request, TaskId, Token};
 use tokio::time::{Instant, timeout_at};
 
 use super::effects::LeasedTask;
 use super::queues::listing;
 use crate::routes::blobs::check_payload;
+use crate::server::access::ticket;
 use crate::server::answer::{Json, NoContent};
 use crate::server::subscription::Subscription;
 use crate::server::{ApiError, ApiResult, Input};
@@ -99,6 +100,14 @@ pub(crate) async fn signal(
     body: SignalSession,
 ) -> ApiResult<Json<SessionSignalled>> {
     let id = named(input)?;
+    if let Some(claims) = input.access.ticket() {
+        if !claims.signals.contains(&body.name) {
+            return Err(ticket::refuses(&format!("the signal `{}`", body.name)).into());
+        }
+        if !matches!(body.value, Payload::Inline(_)) {
+            return Err(ticket::refuses("a value that is a blob").into());
+        }
+    }
     check_payload(input, "the signal's value", &body.value).await?;
 
     // The key records the choice of the turn, so that a repeat cannot reach the next one.
@@ -133,7 +142,9 @@ pub(crate) async fn stop(input: &Input, body: StopTurn) -> ApiResult<Json<StopTu
     let stopped = match stop(false).await {
         Err(error) if error.problem().kind == ProblemKind::Denied => {
             let what = "stopping a turn whose handler does not pause on failure";
-            input.access.check_role(Role::Operator, what)?;
+            if !input.access.ticket().is_some_and(|claims| claims.stops_any_turn) {
+                input.access.check_role(Role::Operator, what)?;
+            }
             stop(true).await?
         }
         stopped => stopped?,

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::task_wait::{finished, wait_time};
 use crate::routes::blobs::check_payload;
+use crate::server::access::ticket;
 use crate::server::answer::{Created, CreatedOrFound, Either, Json};
 use crate::server::idempotency::agreed_key;
 use crate::server::input::Warned;
@@ -89,6 +90,9 @@ pub(crate) async fn submit(input: &Input) -> ApiResult<Either<One, Many>> {
 
 /// Sends a message to the session in the path.
 pub(crate) async fn turn(input: &Input, task: TaskInput) -> ApiResult<One> {
+    if input.access.ticket().is_some() && !task.is_plain_message() {
+        return Err(ticket::refuses("more than an inline `input` and its `content_type`").into());
+    }
     submit_one(input, task.into_turn(&input.segment, &input.subresource)?).await
 }
 

@@ -14,6 +14,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::journal::spec_of;
 use super::sessions::named;
+use crate::server::access::ticket::TicketStream;
 use crate::server::answer::Json;
 use crate::server::sse::{EventData, Events, sse};
 use crate::server::subscription::Subscription;
@@ -69,6 +70,7 @@ async fn follow(
     let after = after.unwrap_or(0);
     let waits = input.params.flag("follow")?.unwrap_or(true);
     let permit = input.api.stream_permit()?;
+    let ticket = input.access.ticket().map(|claims| input.api.ticket_streams.open(&claims.session));
 
     let query = EventQuery { stream, turn, after, waits, consistency: Consistency::Linearizable };
     let mut follower = Follower {
@@ -77,6 +79,7 @@ async fn follow(
         has_last_page: false,
         // A reader that does not follow would take the end of the stream for its head.
         closing: waits.then(|| input.api.closing()),
+        ticket: ticket.transpose()?,
         _permit: permit,
     };
 
@@ -106,6 +109,8 @@ struct Follower {
     unsent: VecDeque<TaskEvent>,
     has_last_page: bool,
     closing: Option<Closing>,
+    /// Present if the reader has a ticket.
+    ticket: Option<TicketStream>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -114,6 +119,11 @@ impl Follower {
         self.has_last_page = self.pages.topic().ends_with(&page);
         if let Page::Events(events) = page {
             self.unsent = events.into();
+        }
+
+        // An error's text is meant for the application's developers, and may quote anything.
+        if self.ticket.is_some() {
+            self.unsent.iter_mut().for_each(|event| event.error = None);
         }
     }
 

@@ -1,14 +1,13 @@
 //! Callers who present a JWT of one of the node's OpenID issuers.
 
 use std::sync::Arc;
-use std::time::SystemTime;
 
+use quorate_types::Digest;
 use quorate_types::access::TokenInfo;
 use quorate_types::jwt::JwtError;
 use quorate_types::problem::{Problem, ProblemKind};
-use quorate_types::{Digest, Time};
 
-use super::{Access, denied};
+use super::{Access, cluster_now, denied};
 use crate::server::{Api, ApiError};
 
 /// Whether `token` has three parts, of which the first is a JSON object in base64.
@@ -22,14 +21,10 @@ fn invalid(reason: &str) -> ApiError {
     Problem::new(ProblemKind::Unauthorized, format!("invalid JWT: {reason}"), next).into()
 }
 
-fn now(api: &Api) -> Time {
-    api.node.cluster_time(Time::ZERO + SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
-}
-
 /// Identifies the caller. `None` if this node does not have the token's key.
 pub(super) fn look_up(api: &Api, token: &str) -> Result<Option<Access>, ApiError> {
     let Some(verifier) = &api.options.jwt else { return Ok(None) };
-    match verifier.verify(token, now(api)) {
+    match verifier.verify(token, cluster_now(api)) {
         Ok(verified) => Ok(Some(Access::Jwt(Arc::new(verified)))),
         Err(JwtError::UnknownKey) => Ok(None),
         Err(JwtError::Invalid(reason)) => Err(invalid(&reason)),
@@ -60,7 +55,7 @@ pub(super) async fn look_up_with_new_keys(api: &Api, token: &str) -> Result<Acce
 }
 
 pub(super) fn check_valid(api: &Api, key: &Digest, holder: &TokenInfo) -> Result<(), ApiError> {
-    if holder.is_expired(now(api)) {
+    if holder.is_expired(cluster_now(api)) {
         return Err(invalid("it has expired"));
     }
     if !api.options.jwt.as_ref().is_some_and(|verifier| verifier.has_key(key)) {

@@ -81,6 +81,7 @@ impl ApiServer {
         let drain = watch::Sender::new(());
         options.drain = Some(drain.subscribe());
         let passthrough_connections = options.passthrough_connections.clone();
+        options.allowed_origins.clone_from(&api.allowed_origins);
         options.cluster.clone_from(&config.cluster.id);
         let jwt = config.oidc.as_ref().map(|oidc| oidc.start_verifier());
         options.jwt.clone_from(&jwt);

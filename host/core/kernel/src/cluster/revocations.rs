@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use quorate_signing::revocation::SignedRevocation;
 use quorate_types::access::ValidTokens;
-use quorate_types::member::key_of_peer;
 use quorate_types::{Index, NodeId, Time};
 
 use crate::context::Ctx;
@@ -101,6 +100,5 @@ impl Revocations {
 
 /// Whether a server in this node's member list has signed the list.
 fn is_from_a_server(cx: &Ctx<'_>, signed: &SignedRevocation) -> bool {
-    let server = cx.view.member_list().servers().find(|server| server.id == signed.server);
-    server.and_then(|it| key_of_peer(&it.peer).ok()).is_some_and(|key| signed.is_signed_by(&key))
+    cx.view.member_list().server_key(signed.server).is_some_and(|key| signed.is_signed_by(&key))
 }

@@ -1,14 +1,17 @@
 //! The plans of requests about sessions and events.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use quorate_ledger::{SessionRead, ShardCommand};
+use quorate_signing::ticket;
 use quorate_types::error::check_size;
 use quorate_types::query::Consistency;
 use quorate_types::queue::Listing;
 use quorate_types::service::{Publication, SessionRequest, StateQuery, Topic};
 use quorate_types::session::{SessionId, SessionPage};
 use quorate_types::task_event::{EventDrop, check_events};
+use quorate_types::ticket::{TICKET_TTL_MS_MAX, TicketClaims};
 use quorate_types::workflow::{EntryContent, JournalWrite, WRITE_BYTES_MAX};
 use quorate_types::{Reply, RequestError, TaskId, Token, cbor};
 
@@ -41,6 +44,9 @@ pub(super) fn plan(cx: &Ctx<'_>, request: SessionRequest) -> Planned {
             get(cx, id.clone(), consistency).with_session(SessionRead::Turns(id))
         }
         SessionRequest::Current(id, consistency) => get(cx, id, consistency),
+        SessionRequest::SignTicket(claims) => {
+            Plan::read(Consistency::Stale, [], move |cx, _stale| sign_ticket(cx, &claims))
+        }
         SessionRequest::State(id, query, consistency) => {
             let values = SessionRead::State(id.clone(), query.clone());
             Plan::read(consistency, [id.group(layout)], move |cx, _stale| state(cx, &id, &query))
@@ -81,6 +87,16 @@ fn get(cx: &Ctx<'_>, id: SessionId, consistency: Consistency) -> Plan {
         let view = cx.view.group(group).and_then(|shard| shard.session(&id));
         view.map(|view| Reply::Session(Box::new(view))).ok_or_else(|| id.not_found())
     })
+}
+
+fn sign_ticket(cx: &Ctx<'_>, claims: &TicketClaims) -> Answer {
+    // A worker node chooses the expiry by its own clock, and must not get a ticket that lasts.
+    let latest = cx.now.wall + Duration::from_millis(2 * TICKET_TTL_MS_MAX);
+    if claims.expires > latest {
+        let reason = "the ticket would last more than a day; compare the nodes' clocks";
+        return Err(RequestError::Invalid(reason.to_owned()));
+    }
+    Ok(Reply::SessionTicket(ticket::sign(claims, cx.config.node, &cx.config.signer)))
 }
 
 fn stop(cx: &Ctx<'_>, session: SessionId, turn: TaskId, is_operator: bool) -> Plan {

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use quorate_types::member::{Labels, NodeRole, check_labels};
+use quorate_types::member::{Labels, NodeRole, check_labels, key_of_peer};
 use quorate_types::restriction::{Restriction, Restrictions};
 use quorate_types::{Digest, GroupId, NodeId, RequestError, cbor};
 
@@ -102,6 +102,11 @@ impl MemberList {
     /// The members that replicate the groups, ordered by id.
     pub fn servers(&self) -> impl Iterator<Item = &ClusterMember> {
         self.members().filter(|member| !self.is_worker(member.id))
+    }
+
+    /// The key with which a server signs.
+    pub fn server_key(&self, server: NodeId) -> Option<Digest> {
+        key_of_peer(&self.servers().find(|member| member.id == server)?.peer).ok()
     }
 
     /// The members that are in no group.

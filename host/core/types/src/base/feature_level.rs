@@ -200,4 +200,7 @@ pub const FEATURE_LEVEL_SESSION_PACKS: u32 = 27;
 /// The level that adds appends to lists in a session's state.
 pub const FEATURE_LEVEL_APPENDS: u32 = 27;
 
+/// The level that adds tickets for sessions, notices of queued messages, and the offsets of turns.
+pub const FEATURE_LEVEL_TICKETS: u32 = 27;
+
 pub use super::error::legacy::NEEDS_UPGRADE;

@@ -43,7 +43,7 @@ use crate::council::{CouncilReply, CouncilRequest};
 pub use crate::error::RequestError;
 pub use crate::event::{Event, EventKind};
 use crate::health::ClusterEvent;
-use crate::id::{Digest, TaskId};
+use crate::id::{Digest, NodeId, TaskId};
 use crate::kv::{Changes, KvWatch};
 pub use crate::query::{AgentFilter, Consistency, TaskFilter};
 use crate::restriction::Restrictions;
@@ -195,6 +195,11 @@ pub trait NodeService: Send + Sync + 'static {
     /// All API tokens in this node's applied state, including expired ones.
     fn tokens(&self) -> Vec<TokenInfo> {
         Vec::new()
+    }
+
+    /// The public key of a server, in this node's applied state.
+    fn server_key(&self, _server: NodeId) -> Option<Digest> {
+        None
     }
 
     /// The restrictions of the members, in this node's applied state.

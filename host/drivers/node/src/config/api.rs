@@ -32,6 +32,9 @@ pub struct ApiSection {
     /// Further names that requests may use, and that the node's certificate is for.
     #[serde(default, deserialize_with = "values::hosts")]
     pub allowed_hosts: Vec<String>,
+    /// The origins of the pages that may use tickets.
+    #[serde(default, deserialize_with = "values::origins")]
+    pub allowed_origins: Vec<String>,
     /// The limit on client connections of all kinds. The limit on open files may lower it.
     pub connections_max: Option<NonZeroUsize>,
     /// The limit on HTTP watches and event streams.

@@ -82,6 +82,23 @@ pub(super) fn hosts<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, 
     input.deserialize_any(List)?.iter().map(host).collect()
 }
 
+/// Reads origins and the pattern `*`, and spells them as browsers do.
+pub(super) fn origins<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Error> {
+    let origin = |text: &String| {
+        if text == "*" {
+            return Ok(text.clone());
+        }
+
+        let url = parse::url(text).map_err(D::Error::custom)?;
+        if !text.contains("://") || text.contains('*') || url.path() != "/" {
+            let advice = "write `*`, or a scheme and a host such as https://app.example.org";
+            return Err(D::Error::custom(format!("`{text}` is not an origin; {advice}")));
+        }
+        Ok(url.origin().ascii_serialization())
+    };
+    input.deserialize_any(List)?.iter().map(origin).collect()
+}
+
 pub(super) fn url<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
     let text = String::deserialize(input)?;
     if !text.contains("://") {

@@ -32,6 +32,7 @@ use quorate_types::service::{
 };
 use quorate_types::task_event::{EventDrop, EventsPublished, TaskEvent};
 use quorate_types::task_info::{LeasedTask, TaskInfo, TaskInfoPage};
+use quorate_types::ticket::{self, TicketClaims, TicketIssuer, TicketVerb};
 use quorate_types::view::{
     AgentView, CallSpec, Decision, GroupView, LeaseView, MemberView, NodeView, PolicyView,
     RoutingHistory, SkippedTasks,
@@ -262,6 +263,14 @@ fn session_requests() -> Samples<SessionRequest> {
     variants!(SessionRequest;
         "search" => Search(listing.clone(), None, "ann".into(), consistency),
         "current" => Current(session_id(), Consistency::Stale),
+        "sign-ticket" => SignTicket(Box::new(TicketClaims {
+            session: session_id(),
+            allow: [TicketVerb::Events, TicketVerb::Send, TicketVerb::Stop].into(),
+            signals: ["approve".to_owned()].into(),
+            stops_any_turn: true,
+            expires: Time(5),
+            issuer: TicketIssuer::Token(DIGEST),
+        })),
         "stop" => Stop { session: session_id(), turn: task(), is_operator: true },
         "list" => List(listing, Some("chat".into()), consistency),
         "get" => Get(session_id(), consistency),
@@ -823,6 +832,7 @@ fn replies() -> Samples<Reply> {
         "agent-routing" => AgentRouting([(AGENT, Default::default())].into()),
         "sessions" => Sessions(Default::default()),
         "session" => Session(Box::default()),
+        "session-ticket" => SessionTicket(ticket::SessionTicket::encode(b"signed", Time(5))),
         "session-state" => SessionState(Default::default()),
         "events-published" => EventsPublished(EventsPublished { next: 1, stored_outside_steps: 2 }),
         "task-events" => TaskEvents(task_events()),

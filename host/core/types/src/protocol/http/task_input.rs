@@ -20,7 +20,7 @@ use crate::task::{
 use crate::time::Time;
 
 /// A task, whose fields are all optional. Times are RFC 3339, or Unix times in any unit.
-#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct TaskInput {
     /// The namespace, which must agree with the query parameter.
@@ -182,6 +182,13 @@ impl TaskInput {
         self.capabilities.retain(|own| own != capability);
         self.capabilities.insert(0, capability.to_owned());
         Ok(self)
+    }
+
+    /// Whether the task has only an inline input and its media type.
+    pub fn is_plain_message(&self) -> bool {
+        let input = self.input.clone();
+        let plain = Self { input, content_type: self.content_type.clone(), ..Self::default() };
+        matches!(self.input, Payload::Inline(_)) && *self == plain
     }
 
     fn add_routing_labels(&mut self) -> Result<(), RequestError> {

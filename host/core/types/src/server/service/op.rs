@@ -40,6 +40,7 @@ use crate::swarm::{Envelope, SwarmDetail, SwarmLeader, SwarmReply, SwarmRequest,
 use crate::task::Submission;
 use crate::task_event::{EventsPublished, TaskEvent};
 use crate::task_info::{TaskInfo, TaskInfoPage};
+use crate::ticket::{SessionTicket, TicketClaims};
 use crate::view::{MemberView, NodeView, PolicyView, SkippedTasks, Submitted};
 use crate::worker::WorkerRequest;
 use crate::workflow::{
@@ -173,6 +174,8 @@ table! {
         Request::Session(SessionRequest::Get(id, read)), Reply::Session(it) => *it;
     current_turn(id: SessionId, read: Consistency) -> SessionView =
         Request::Session(SessionRequest::Current(id, read)), Reply::Session(it) => *it;
+    sign_ticket(claims: TicketClaims) -> SessionTicket =
+        Request::Session(SessionRequest::SignTicket(Box::new(claims))), Reply::SessionTicket(it) => it;
     session_state(id: SessionId, query: StateQuery, read: Consistency) -> StatePage =
         Request::Session(SessionRequest::State(id, query, read)), Reply::SessionState(it) => it;
     turn_state(task: TaskId, token: Token, query: StateQuery, read: Consistency) -> StatePage =

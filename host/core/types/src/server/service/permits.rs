@@ -169,6 +169,7 @@ impl Check<'_> {
             Request::Session(SessionRequest::Stop { session, .. }) => self.namespace(session.namespace()),
             Request::Session(SessionRequest::Get(id, _) | SessionRequest::Current(id, _) | SessionRequest::State(id, ..) | SessionRequest::Configure(id, _)) =>
                 self.namespace(id.namespace()),
+            Request::Session(SessionRequest::SignTicket(claims)) => self.namespace(claims.session.namespace()),
             Request::Session(SessionRequest::TurnState(task, ..)) => self.look_up([Task(*task)]),
             Request::Session(SessionRequest::Publish(publication)) => self.look_up([Task(publication.task)]),
             Request::Session(SessionRequest::Events(query)) => match &query.stream {

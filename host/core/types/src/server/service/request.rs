@@ -424,6 +424,8 @@ pub enum Reply {
     Session(Box<crate::session::SessionView>),
     /// To a read of a session's state.
     SessionState(crate::session::StatePage),
+    /// To `SessionRequest::SignTicket`.
+    SessionTicket(crate::ticket::SessionTicket),
     /// To `SessionRequest::Publish`.
     EventsPublished(crate::task_event::EventsPublished),
     /// To `SessionRequest::Events`; empty if there are none yet.

@@ -8,6 +8,7 @@ use crate::queue::Listing;
 use crate::session::{SessionId, SessionSettings};
 use crate::task::Submission;
 use crate::task_event::{EventDrop, NewEvent};
+use crate::ticket::TicketClaims;
 
 /// A request about sessions or events. All require feature level 26, unless they say otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +49,8 @@ pub enum SessionRequest {
     },
     /// Like `Get`, but never reads a disk, so it may lack turns that have ended.
     Current(SessionId, Consistency),
+    /// Has any server sign a ticket. Requires feature level 27.
+    SignTicket(Box<TicketClaims>),
 }
 
 /// The stored values that a read of the state returns. [`super::StateReader`] puts lists together.

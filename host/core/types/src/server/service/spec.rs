@@ -15,8 +15,9 @@ use crate::feature_level::{
     FEATURE_LEVEL_ROUTING as ROUTING, FEATURE_LEVEL_SECRETS as SECRETS,
     FEATURE_LEVEL_SESSION_PACKS as SESSION_PACKS, FEATURE_LEVEL_SESSIONS as SESSIONS,
     FEATURE_LEVEL_SETUP as SETUP, FEATURE_LEVEL_STREAMS as STREAMS, FEATURE_LEVEL_SWARMS as SWARMS,
-    FEATURE_LEVEL_TASK_SEARCH as TASK_SEARCH, FEATURE_LEVEL_TREE_REMOVAL as TREE_REMOVAL,
-    FEATURE_LEVEL_WORKERS as WORKERS, FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
+    FEATURE_LEVEL_TASK_SEARCH as TASK_SEARCH, FEATURE_LEVEL_TICKETS as TICKETS,
+    FEATURE_LEVEL_TREE_REMOVAL as TREE_REMOVAL, FEATURE_LEVEL_WORKERS as WORKERS,
+    FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
 };
 use crate::member::{MemberRequest, NodeRequest};
 use crate::plugin::RegistryChange;
@@ -133,6 +134,9 @@ impl Request {
                 op("stopping a turn", PAUSES, WORKER, UNAUDITED, Command),
             Self::Session(SessionRequest::Stop { is_operator: true, .. }) =>
                 op("stopping a turn that does not pause", PAUSES, OPERATOR, UNAUDITED, Command),
+            Self::Session(SessionRequest::SignTicket(claims)) if claims.stops_any_turn =>
+                op("a ticket that stops any turn", TICKETS, OPERATOR, UNAUDITED, Read(Server)),
+            Self::Session(SessionRequest::SignTicket(_)) => op("a ticket", TICKETS, WORKER, UNAUDITED, Read(Server)),
             Self::Session(SessionRequest::Publish(_)) => op("an event", SESSIONS, WORKER, UNAUDITED, Other),
             Self::Session(SessionRequest::Events(_)) => op("reading events", SESSIONS, VIEWER, UNAUDITED, Other),
             Self::Subscribe(..) => op("a subscription", STREAMS, VIEWER, UNAUDITED, Other),
