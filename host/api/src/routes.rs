@@ -10,6 +10,7 @@ mod mcp;
 mod openapi;
 mod parameters;
 mod plugins;
+mod row;
 mod stream;
 mod table;
 mod tasks;

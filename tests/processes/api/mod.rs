@@ -7,4 +7,5 @@ mod oidc;
 mod revocation;
 mod routes;
 mod sessions;
+mod tickets;
 mod workflows;

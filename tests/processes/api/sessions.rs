@@ -8,7 +8,7 @@ use crate::harness::{TIMEOUT, TestCluster, http, leader_index, start_all, worker
 const SESSION: &str = "/v1/sessions/chat/customer%2F42";
 
 /// An open stream of events.
-struct Stream {
+pub(super) struct Stream {
     response: reqwest::Response,
     unread: String,
 }
@@ -17,11 +17,14 @@ impl Stream {
     async fn open(cluster: &TestCluster, node: usize, query: &str, last: &Value) -> Self {
         let request = http().get(format!("{}{SESSION}/events?{query}", cluster.urls()[node]));
         let request = request.bearer_auth(cluster.token()).header("quorate-deadline-ms", "50000");
-        let response = request.header("last-event-id", last.to_string()).send().await;
-        Self { response: response.expect("the node answers"), unread: String::new() }
+        Self::of(request.header("last-event-id", last.to_string())).await
     }
 
-    async fn next(&mut self) -> Option<Value> {
+    pub(super) async fn of(request: reqwest::RequestBuilder) -> Self {
+        Self { response: request.send().await.expect("the node answers"), unread: String::new() }
+    }
+
+    pub(super) async fn next(&mut self) -> Option<Value> {
         let next = async {
             loop {
                 while let Some(end) = self.unread.find('\n') {
@@ -38,7 +41,7 @@ impl Stream {
     }
 
     /// Reads the next event, which must have this text, and returns its offset.
-    async fn data(&mut self, text: &str) -> Value {
+    pub(super) async fn data(&mut self, text: &str) -> Value {
         let mut event = self.next().await.expect("an event");
         assert_eq!(event["data"]["text"], text, "{event}");
         event["offset"].take()

@@ -85,6 +85,8 @@ parameters! {
     LAST_ITEMS: u64 = "last", "Returns only this many items from the end of the list in `key`.";
     LEASE_TOKEN: u64 = "token", "The lease's token.", required();
     AFTER_OFFSET: u64 = "after", "Starts after this offset; 0 is the oldest event that is kept.";
+    LAST_TURNS: u64 = "last_turns", "Without an offset, starts at this many ended turns before the end.", within(0, 40);
+    QUEUED: bool = "queued", "Adds notices with the messages of the unfinished turns.";
     FOLLOW: bool = "follow", "With `false`, the stream ends after the latest event.";
 }
 

@@ -21,6 +21,7 @@ use super::cluster::{
 use super::kv::{self, gossip, kv_watch, leases, locks};
 use super::parameters::*;
 use super::plugins::{self, policies};
+use super::row::route;
 use super::stream::{self, stream_fallback};
 use super::tasks::{
     self, journal, listing, queues, quotas, remove, schedules, select, sessions, submit,
@@ -31,37 +32,6 @@ use crate::server::admission::NewWork;
 use crate::server::answer::{describe, describe_with_body};
 use crate::server::middleware::{HEALTH_PATH, READY_PATH};
 use crate::server::route::{Audited, Effect, Method, Param, Route, Scope, TicketUse};
-
-/// Starts a row: `route!(METHOD PATH, ROLE, SCOPE, HANDLER(MORE_ARGUMENTS), DESCRIPTION)`. The word
-/// `body` as the first argument stands for the parsed JSON body.
-macro_rules! route {
-    ($method:ident $path:expr, $role:ident, $scope:ident, $module:ident::$handler:ident(body $(, $more:expr)*), $what:expr) => {
-        Route::new(
-            Method::$method,
-            $path,
-            $role,
-            Scope::$scope,
-            |input| Box::pin(async move {
-                let body = input.json().await?;
-                $module::$handler(input, body, $($more),*).await.map(IntoResponse::into_response)
-            }),
-            |operation| describe_with_body(operation, |input, body| $module::$handler(input, body, $($more),*)),
-            $what,
-        )
-        .json()
-    };
-    ($method:ident $path:expr, $role:ident, $scope:ident, $module:ident::$handler:ident($($more:expr),*), $what:expr) => {
-        Route::new(
-            Method::$method,
-            $path,
-            $role,
-            Scope::$scope,
-            |input| Box::pin($module::$handler(input, $($more),*).map_ok(IntoResponse::into_response)),
-            |operation| describe(operation, |input| $module::$handler(input, $($more),*)),
-            $what,
-        )
-    };
-}
 
 const ANYONE: Option<Role> = None;
 const VIEWER: Option<Role> = Some(Role::Viewer);
@@ -170,7 +140,7 @@ pub(crate) static ROUTES: &[Route] = &[
         "get a session's state").params(&[STATE_KEY, LAST_ITEMS, CURSOR, CONSISTENCY]),
     route!(Get "/v1/sessions/{capability}/{name}/events", VIEWER, Namespace, task_events::of_session(),
         "SSE: the events of a session's turns")
-        .params(&[AFTER_OFFSET, FOLLOW]).ticket(TicketUse::Events),
+        .params(&[AFTER_OFFSET, FOLLOW, LAST_TURNS, QUEUED]).ticket(TicketUse::Events),
     route!(Post "/v1/sessions/{capability}/{name}/signal", WORKER, Namespace, sessions::signal(body),
         "send a signal to the turn that awaits it: {name, value, turn}").ticket(TicketUse::Signal),
     route!(Post "/v1/sessions/{capability}/{name}/stop", WORKER, Namespace, sessions::stop(body),

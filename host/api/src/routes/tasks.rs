@@ -4,6 +4,7 @@ pub(super) mod effects;
 mod forest;
 pub(super) mod journal;
 pub(super) mod listing;
+mod queued;
 pub(super) mod queues;
 pub(super) mod quotas;
 pub(super) mod remove;

@@ -27,7 +27,7 @@ use crate::server::access::{Access, ticket};
 use crate::server::admission::{NewWork, Permit};
 use crate::server::params::{Params, Parse, parsed};
 use crate::server::preconditions::Preconditions;
-use crate::server::route::{Audited, BodyKind, Effect, Route};
+use crate::server::route::{Audited, BodyKind, Effect, Route, TicketUse};
 use crate::server::sequence::{self, HEADER_SEQUENCE};
 use crate::server::wire::Shape;
 use crate::server::{
@@ -146,7 +146,13 @@ impl Input {
             if SessionId::new(namespace, &segment, &subresource) != *own {
                 return Err(ticket::refuses("another session").into());
             }
-            key = key.map(|key| idempotency::in_session(own, &key));
+
+            // A turn keeps its own key. Any other would take a place in a table that the namespace
+            // shares, even for a request that fails.
+            key = match route.ticket {
+                Some(TicketUse::Send) => key.map(|key| idempotency::in_session(own, &key)),
+                Some(TicketUse::Events | TicketUse::Stop | TicketUse::Signal) | None => None,
+            };
         }
 
         Ok(Self {

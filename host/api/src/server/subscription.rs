@@ -113,6 +113,7 @@ impl Subscription {
         match &mut topic {
             Topic::Events(query) => query.consistency = Consistency::Stale,
             Topic::Output(..) => {}
+            Topic::Queued { .. } => unreachable!("the route has checked the feature level"),
             // The reader checks again, and may find that the moment has not come.
             Topic::Signal { .. } => {
                 sleep(SIGNAL_POLL_INTERVAL).await;

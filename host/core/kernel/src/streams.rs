@@ -64,6 +64,12 @@ impl Live {
             Topic::Signal { session, turn, name } => {
                 (!shard.may_yet_await(session, *turn, name)).then_some(Page::Signal)
             }
+            Topic::Queued { session, known } => {
+                let turns = shard.queued_turns(session);
+                let ids = turns.iter().map(|turn| &turn.task);
+                let is_known = known.as_ref().is_some_and(|known| ids.eq(known));
+                (!is_known).then_some(Page::Queued(turns))
+            }
         })
     }
 }

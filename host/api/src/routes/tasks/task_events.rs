@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use futures::stream;
+use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use quorate_types::feature_level::FEATURE_LEVEL_TICKETS;
 use quorate_types::http::{EventInput, PublishEvents};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::service::{Consistency, EventQuery, Page, Publication, StreamId, Topic, op};
@@ -13,6 +14,7 @@ use quorate_types::{RequestError, TaskId};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::journal::spec_of;
+use super::queued::{QueuedTurns, SessionEvent};
 use super::sessions::named;
 use crate::server::access::ticket::TicketStream;
 use crate::server::answer::Json;
@@ -22,6 +24,8 @@ use crate::server::{ApiError, ApiResult, Closing, Input};
 
 /// The time without a leader after which the stream ends, so that the client tries another node.
 const OUTAGE_MS_MAX: u64 = 15_000;
+/// Below the 50 ended turns that a session shows, of which one marks the start.
+const LAST_TURNS_MAX: u64 = 40;
 
 impl EventData for TaskEvent {
     const NAMES: &'static [&'static str] = &[];
@@ -51,50 +55,71 @@ pub(crate) async fn publish_for(
 pub(crate) async fn of_task(input: &Input) -> ApiResult<Events<TaskEvent>> {
     let task = input.id()?;
     let after = input.after()?;
-    match SessionId::of(&spec_of(input, task).await?) {
-        Some(session) => follow(input, StreamId::Session(session), Some(task), after).await,
-        None => follow(input, StreamId::Task(task), None, after).await,
+    let session = SessionId::of(&spec_of(input, task).await?);
+    let turn = session.is_some().then_some(task);
+    let stream = session.map_or(StreamId::Task(task), StreamId::Session);
+
+    let follower = Follower::open(input, stream, turn, after.unwrap_or(0)).await?;
+    Ok(sse(
+        until_error(follower.into_stream()).map_ok(|event| (Some(event.offset.to_string()), event))
+    ))
+}
+
+pub(crate) async fn of_session(input: &Input) -> ApiResult<Events<SessionEvent>> {
+    let session = named(input)?;
+    let last_turns = input.params.one::<u64>("last_turns")?;
+    let mut wants_queued = input.params.flag("queued")?.unwrap_or(false);
+    if wants_queued && input.api.node.feature_level() < FEATURE_LEVEL_TICKETS {
+        input.warn(format!("`queued` is ignored below feature level {FEATURE_LEVEL_TICKETS}"));
+        wants_queued = false;
     }
+
+    // The request's own position wins, because a reader repeats its query when it reconnects.
+    let after = match (input.after()?, last_turns) {
+        (None, Some(count)) => start_of_last_turns(input, &session, count).await?,
+        (after, _) => after.unwrap_or(0),
+    };
+    let follower = Follower::open(input, StreamId::Session(session.clone()), None, after).await?;
+    let waits = follower.closing.is_some();
+    let mut events = follower.into_stream().map_ok(SessionEvent::Event).boxed();
+
+    if wants_queued {
+        let mut queued = QueuedTurns::new(input, session, OUTAGE_MS_MAX);
+        let first = stream::iter([Ok(queued.next().await?)]);
+        events = first.chain(if waits { queued.merge_with(events) } else { events }).boxed();
+    }
+    Ok(sse(until_error(events).map_ok(|event| (event.id(), event))))
 }
 
-pub(crate) async fn of_session(input: &Input) -> ApiResult<Events<TaskEvent>> {
-    follow(input, StreamId::Session(named(input)?), None, input.after()?).await
-}
+/// The offset after which the events of the last `count` ended turns follow.
+async fn start_of_last_turns(input: &Input, session: &SessionId, count: u64) -> ApiResult<u64> {
+    if count > LAST_TURNS_MAX {
+        let detail = format!("`last_turns` is {count}; the limit is {LAST_TURNS_MAX}");
+        return Err(ApiError::invalid(detail, "read more turns with after=0"));
+    }
 
-async fn follow(
-    input: &Input,
-    stream: StreamId,
-    turn: Option<TaskId>,
-    after: Option<u64>,
-) -> ApiResult<Events<TaskEvent>> {
-    let after = after.unwrap_or(0);
-    let waits = input.params.flag("follow")?.unwrap_or(true);
-    let permit = input.api.stream_permit()?;
-    let ticket = input.access.ticket().map(|claims| input.api.ticket_streams.open(&claims.session));
-
-    let query = EventQuery { stream, turn, after, waits, consistency: Consistency::Linearizable };
-    let mut follower = Follower {
-        pages: Subscription::new(Arc::clone(&input.api), Topic::Events(query), input.deadline()),
-        unsent: VecDeque::new(),
-        has_last_page: false,
-        // A reader that does not follow would take the end of the stream for its head.
-        closing: waits.then(|| input.api.closing()),
-        ticket: ticket.transpose()?,
-        _permit: permit,
+    let read = op::session(session.clone(), Consistency::Linearizable);
+    let turns = match input.api.request_raw(read, input.deadline()).await {
+        Err(RequestError::NotFound(_)) => return Ok(0),
+        session => session?.turns,
     };
 
-    // The first page precedes the response, so that a bad offset gets its status.
-    let first = follower.pages.next().await.map_err(explained)?;
-    follower.take(first);
-    follower.pages.set_deadline(OUTAGE_MS_MAX);
+    // A retried turn has several ends, or has one and is unfinished again. Only its last entry counts.
+    let latest = turns.chunk_by(|one, next| one.task == next.task).filter_map(<[_]>::last);
+    let mut ends = latest.rev().filter_map(|turn| turn.offset);
+    Ok(ends.nth(usize::try_from(count).unwrap_or(usize::MAX)).unwrap_or(0))
+}
 
-    Ok(sse(stream::unfold(Some(follower), |follower| async move {
-        let mut follower = follower?;
-        let event = follower.next().await.transpose()?;
-        let goes_on = event.is_ok();
-        let item = event.map(|event| (Some(event.offset.to_string()), event)).map_err(explained);
-        Some((item, goes_on.then_some(follower)))
-    })))
+/// Ends a stream after its first error, without waiting for a further item.
+fn until_error<T: Send>(
+    items: impl Stream<Item = Result<T, RequestError>> + Send + 'static,
+) -> impl Stream<Item = ApiResult<T>> + Send {
+    stream::unfold(Some(Box::pin(items)), |items| async move {
+        let mut items = items?;
+        let item = items.next().await?;
+        let goes_on = item.is_ok();
+        Some((item.map_err(explained), goes_on.then_some(items)))
+    })
 }
 
 fn explained(error: RequestError) -> ApiError {
@@ -115,6 +140,47 @@ struct Follower {
 }
 
 impl Follower {
+    async fn open(
+        input: &Input,
+        stream: StreamId,
+        turn: Option<TaskId>,
+        after: u64,
+    ) -> ApiResult<Self> {
+        let waits = input.params.flag("follow")?.unwrap_or(true);
+        let permit = input.api.stream_permit()?;
+        let ticket =
+            input.access.ticket().map(|claims| input.api.ticket_streams.open(&claims.session));
+
+        let query =
+            EventQuery { stream, turn, after, waits, consistency: Consistency::Linearizable };
+        let mut follower = Self {
+            pages: Subscription::new(
+                Arc::clone(&input.api),
+                Topic::Events(query),
+                input.deadline(),
+            ),
+            unsent: VecDeque::new(),
+            has_last_page: false,
+            // A reader that does not follow would take the end of the stream for its head.
+            closing: waits.then(|| input.api.closing()),
+            ticket: ticket.transpose()?,
+            _permit: permit,
+        };
+
+        // The first page precedes the response, so that a bad offset gets its status.
+        let first = follower.pages.next().await.map_err(explained)?;
+        follower.take(first);
+        follower.pages.set_deadline(OUTAGE_MS_MAX);
+        Ok(follower)
+    }
+
+    fn into_stream(self) -> impl Stream<Item = Result<TaskEvent, RequestError>> + Send {
+        stream::unfold(self, |mut follower| async move {
+            let event = follower.next().await.transpose()?;
+            Some((event, follower))
+        })
+    }
+
     fn take(&mut self, page: Page) {
         self.has_last_page = self.pages.topic().ends_with(&page);
         if let Page::Events(events) = page {

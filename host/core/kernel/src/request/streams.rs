@@ -31,7 +31,7 @@ const fn consistency_of(topic: &Topic) -> Consistency {
         Topic::Events(query) => query.consistency,
         Topic::Output(..) => Consistency::Stale,
         // A leader that is behind would find that the turn is not the current one.
-        Topic::Signal { .. } => Consistency::Linearizable,
+        Topic::Signal { .. } | Topic::Queued { .. } => Consistency::Linearizable,
     }
 }
 

@@ -42,7 +42,7 @@ impl Polls {
         match page {
             Ok(Page::Events(events)) => cx.reply(id, Reply::TaskEvents(events)),
             Ok(Page::Output(attempt, part)) => cx.reply(id, Reply::Output(Some((attempt, part)))),
-            Ok(Page::Signal) => unreachable!("no request polls for a signal"),
+            Ok(Page::Signal | Page::Queued(_)) => unreachable!("no request polls for this topic"),
             Err(error) => cx.reject(id, error),
         }
     }
@@ -59,7 +59,9 @@ impl Polls {
                     );
                 }
                 Some(Topic::Events(_)) => cx.reply(id, Reply::TaskEvents(Vec::new())),
-                Some(Topic::Output(..) | Topic::Signal { .. }) => cx.reply(id, Reply::Output(None)),
+                Some(Topic::Output(..) | Topic::Signal { .. } | Topic::Queued { .. }) => {
+                    cx.reply(id, Reply::Output(None))
+                }
                 None => {}
             }
         }

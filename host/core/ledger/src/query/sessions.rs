@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::service::{Delivery, StateQuery, StreamId};
 use quorate_types::session::{
-    SessionId, SessionStatus, SessionView, StatePage, TURNS_MAX, TurnView,
+    QueuedTurn, SessionId, SessionStatus, SessionView, StatePage, TURNS_MAX, TurnView,
 };
 use quorate_types::state_list::{is_segment, key_range};
 use quorate_types::workflow::{EntryKind, note};
@@ -48,7 +49,10 @@ impl Ledger {
         let runs = self.shard.streams().runs(&StreamId::Session(id.clone()), 0).rev();
         let ended = runs.filter_map(|run| {
             let Content::End { state, error } = &run.content else { return None };
-            Some(TurnView::new(run.task, *state, self.display_time(run.at), error.clone()))
+            let mut turn =
+                TurnView::new(run.task, *state, self.display_time(run.at), error.clone());
+            turn.offset = Some(run.last());
+            Some(turn)
         });
         view.turns = ended.take(TURNS_SHOWN).collect();
         view.turns.reverse();
@@ -58,6 +62,27 @@ impl Ledger {
         });
         view.turns.extend(open.take(TURNS_SHOWN));
         Some(view)
+    }
+
+    /// A session's next unfinished turns. A delayed one is left out until it is the current one.
+    pub fn queued_turns(&self, id: &SessionId) -> Vec<QueuedTurn> {
+        let sessions = self.shard.sessions();
+        let current = sessions.get(id).and_then(|session| session.current);
+        let line = sessions.line(id).filter_map(|(_due, turn)| self.shard.task(turn));
+        let shown =
+            line.filter(|task| task.spec.not_before().is_none() || current == Some(task.id));
+
+        let mut turns = Vec::new();
+        let mut bytes = 0;
+        for task in shown.take(TURNS_SHOWN) {
+            let mut input = None;
+            if let Payload::Inline(message) = &task.spec.input {
+                bytes += message.len();
+                input = (bytes <= INLINE_BYTES_MAX).then(|| task.spec.input.clone());
+            }
+            turns.push(QueuedTurn { task: task.id, input });
+        }
+        turns
     }
 
     /// The latest part on disk that has the end of a turn which [`Self::session`] would show.

@@ -178,13 +178,26 @@ pub struct TurnView {
     /// The start of the reason why the turn became a dead letter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// The offset of the turn's `end`. Absent until it has ended, and from a server of an older release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offset: Option<u64>,
 }
 
 impl TurnView {
     /// Creates a view.
     pub const fn new(task: TaskId, state: TaskState, at: Time, error: Option<String>) -> Self {
-        Self { task, state, at, error }
+        Self { task, state, at, error, offset: None }
     }
+}
+
+/// A turn that has not ended, with its message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct QueuedTurn {
+    /// The task.
+    pub task: TaskId,
+    /// The message. Absent if it is a blob, or if the messages up to it exceed 64 KiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub input: Option<Payload>,
 }
 
 /// The status of a session's current turn.

@@ -30,6 +30,7 @@ use quorate_types::service::{
 use quorate_types::service::{
     EventQuery, Page, Publication, SessionRequest, StateQuery, StreamId, Topic,
 };
+use quorate_types::session::QueuedTurn;
 use quorate_types::task_event::{EventDrop, EventsPublished, TaskEvent};
 use quorate_types::task_info::{LeasedTask, TaskInfo, TaskInfoPage};
 use quorate_types::ticket::{self, TicketClaims, TicketIssuer, TicketVerb};
@@ -291,6 +292,7 @@ fn topics() -> Samples<Topic> {
         "events" => Events(EventQuery { stream, turn: None, after: 7, waits: true, consistency }),
         "output" => Output(task(), OutputPosition { attempt: 2, offset: 5 }),
         "signal" => Signal { session: session_id(), turn: task(), name: "approve".into() },
+        "queued" => Queued { session: session_id(), known: Some(vec![task()]) },
     )
 }
 
@@ -299,6 +301,7 @@ fn stream_frame() -> StreamFrame {
         "events" => Events(task_events()),
         "output" => Output(2, output_part()),
         "signal" => Signal,
+        "queued" => Queued(vec![QueuedTurn { task: task(), input: Some(Default::default()) }]),
     );
     let mut items = all(variants!(StreamItem;
         "error" => Page(Err(error())),

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{EventQuery, Request, SessionRequest, StreamId};
 use crate::id::TaskId;
 use crate::query::Consistency;
-use crate::session::SessionId;
+use crate::session::{QueuedTurn, SessionId};
 use crate::task_event::{TaskEvent, TaskEventKind};
 use crate::worker::{OutputPart, OutputPosition, WorkerRequest};
 
@@ -30,6 +30,13 @@ pub enum Topic {
         /// The name of the signal.
         name: String,
     },
+    /// A session's unfinished turns, whenever they differ from those that the reader has.
+    Queued {
+        /// The session.
+        session: SessionId,
+        /// The turns of the last page, or `None` before the first.
+        known: Option<Vec<TaskId>>,
+    },
 }
 
 /// The next part of the [`Topic`] of the same name.
@@ -41,6 +48,8 @@ pub enum Page {
     Output(u32, OutputPart),
     /// The moment has come.
     Signal,
+    /// The next turns, in order.
+    Queued(Vec<QueuedTurn>),
 }
 
 impl Topic {
@@ -49,7 +58,9 @@ impl Topic {
         match self {
             Self::Events(query) => query.stream.clone(),
             Self::Output(task, _position) => StreamId::Task(*task),
-            Self::Signal { session, .. } => StreamId::Session(session.clone()),
+            Self::Signal { session, .. } | Self::Queued { session, .. } => {
+                StreamId::Session(session.clone())
+            }
         }
     }
 
@@ -60,7 +71,7 @@ impl Topic {
             Self::Output(task, position) => {
                 Request::Worker(WorkerRequest::ReadOutput(*task, *position))
             }
-            Self::Signal { session, .. } => {
+            Self::Signal { session, .. } | Self::Queued { session, .. } => {
                 Request::Session(SessionRequest::Get(session.clone(), Consistency::Stale))
             }
         }
@@ -75,7 +86,11 @@ impl Topic {
             (Self::Output(_task, position), Page::Output(attempt, part)) => {
                 *position = OutputPosition { attempt: *attempt, offset: part.end() };
             }
-            (Self::Events(_) | Self::Output(..) | Self::Signal { .. }, _) => {}
+            (Self::Queued { known, .. }, Page::Queued(turns)) => {
+                *known = Some(turns.iter().map(|turn| turn.task).collect());
+            }
+            (Self::Events(_) | Self::Output(..) | Self::Signal { .. } | Self::Queued { .. }, _) => {
+            }
         }
     }
 
@@ -103,6 +118,7 @@ impl Page {
             Self::Events(events) => events.iter().map(TaskEvent::size).sum(),
             Self::Output(_attempt, part) => part.bytes.len(),
             Self::Signal => 0,
+            Self::Queued(turns) => crate::cbor::length(turns),
         };
         u64::try_from(OVERHEAD_BYTES + content).unwrap_or(u64::MAX)
     }
