@@ -127,8 +127,7 @@ async fn ticket_allows_only_its_verbs_for_its_session() {
 
     let altered = Page { ticket: format!("{}AAAA", reader.ticket), ..reader };
     assert_eq!(altered.status("GET SESSION/events", Value::Null).await, 401);
-    let logs =
-        [0, 1].map(|node| fs::read_to_string(cluster.log_file(node)));
+    let logs = [0, 1].map(|node| fs::read_to_string(cluster.log_file(node)));
     assert!(logs.into_iter().all(|log| !log.expect("a log").contains("qtkt1-")));
 }
 

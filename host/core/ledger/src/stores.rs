@@ -50,6 +50,8 @@ stores! {
         "run `quorate session rm`, give sessions an idle expiry, or free disk space";
     SessionEventBytes = "session_event_bytes", "the memory for events of sessions",
         "run `quorate session rm` or `quorate task rm --state dead-letter`, or free disk space";
+    SessionStreamBytes = "session_stream_bytes", "the longest stream of a session",
+        "set a shorter `event_retention`, or keep what must last in the session's state";
     EventBytes = "event_bytes", "the memory for events",
         "run `quorate task rm` for finished tasks, or submit tasks with a shorter `--retention`";
     Outbox = "outbox_messages", "the outbox for another shard",

@@ -38,7 +38,7 @@ impl Ledger {
     /// Whether `ShardCommand::UseDisk` is due: the sessions have passed `memory_max`, or the events
     /// of tasks could soon displace theirs.
     pub fn should_use_disk(&self, memory_max: u64) -> bool {
-        let Usage { used, limit, .. } = self.shard.streams().usage(false);
+        let [Usage { used, limit, .. }, _longest] = self.shard.streams().usage(false);
         let is_short = self.session_memory() > memory_max || used > limit / 2;
         is_short && !self.sessions_use_disk()
     }

@@ -7,6 +7,7 @@
 mod cold;
 mod records;
 mod restores;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,13 +28,13 @@ pub(crate) use self::records::{
     BLOCK, ColdRuns, Content, DROP_SEQ, END_SEQ, Run, Stream, StreamRecord, block_at,
 };
 use self::records::{Packed, Retention};
+use self::usage::long_key;
 use super::cold::ColdPacks;
 use super::shares::{Measure, Share, Shares};
 use super::task::Task;
 use crate::mentions::count_mentions;
 use crate::set_hash::SetHash;
 use crate::snapshot_parts::PartsBuilder;
-use crate::stores::{Store, Usage};
 
 /// The events of one stream.
 const STREAM_BYTES_MAX: u64 = 16 << 20;
@@ -66,6 +67,8 @@ pub(crate) struct Streams {
     oldest_of_tasks: Shares<StreamId>,
     /// The times at which a first run, or the whole stream of an archived task, expires.
     timers: OrdSet<(Time, StreamId)>,
+    /// The sessions whose stream is at least half full, by its size.
+    long: OrdSet<(u64, SessionId)>,
     /// The digests in the events.
     mentions: OrdMap<Digest, u64>,
     packs: ColdPacks,
@@ -285,19 +288,6 @@ impl Streams {
 
 /// Retention.
 impl Streams {
-    /// The streams that the shard's limit counts.
-    const fn limited(&self, uses_disk: bool) -> &Shares<StreamId> {
-        if uses_disk { &self.oldest_of_tasks } else { &self.oldest }
-    }
-
-    pub(crate) fn usage(&self, uses_disk: bool) -> Usage {
-        Store::EventBytes.usage(self.limited(uses_disk).weight(), SHARD_BYTES_MAX)
-    }
-
-    pub(crate) fn largest_user(&self, only_tasks: bool) -> Option<&str> {
-        self.limited(only_tasks).heaviest()
-    }
-
     /// Drops the oldest events while the namespace has more than `space`, or the shard too many.
     pub(super) fn evict(&mut self, now: Time, namespace: &str, space: u64, uses_disk: bool) {
         let least = self.oldest.weight().saturating_sub(EVICTED_BYTES_MAX);
@@ -407,6 +397,7 @@ impl Streams {
     fn insert_stream(&mut self, stream: Arc<Stream>) {
         self.reindex(&stream, IndexKeys::default(), self.index_keys(&stream));
         self.count_share(&stream, None, stream.bytes, true);
+        self.long.extend(long_key(&stream));
         self.streams.insert(stream.id.clone(), Arc::clone(&stream));
         self.sum.add(StreamRecord::Stream(stream).hash());
     }
@@ -445,6 +436,11 @@ impl Streams {
         self.reindex(&after, keys, self.index_keys(&after));
         let growth = after.bytes.abs_diff(before.bytes);
         self.count_share(&after, None, growth, after.bytes > before.bytes);
+        if let Some(key) = long_key(&before) {
+            self.long.remove(&key);
+        }
+        self.long.extend(long_key(&after));
+
         let after = Arc::new(after);
         self.streams.insert(after.id.clone(), Arc::clone(&after));
         self.sum.remove(StreamRecord::Stream(before).hash());

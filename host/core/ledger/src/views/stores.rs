@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_types::doctor::FullStore;
+use quorate_types::session::SessionId;
 use quorate_types::{GroupId, TaskState};
 
 use super::Views;
@@ -73,7 +74,7 @@ impl Views {
     }
 
     /// The stores that are nearly full, and then the caps.
-    pub(super) fn full_stores(&self, archived_max: u64) -> Vec<FullStore> {
+    pub(crate) fn full_stores(&self, archived_max: u64) -> Vec<FullStore> {
         let mut gauges = self.store_gauges(archived_max);
         gauges.retain(|gauge| gauge.percent() >= WARNING_PERCENT);
         gauges.sort_by_key(|gauge| gauge.namespace.is_some());
@@ -85,7 +86,7 @@ impl Views {
                 group,
                 name: name.to_owned(),
                 what: store
-                    .map_or_else(|| format!("the cap on `{name}`"), |it| it.what().to_owned()),
+                    .map_or_else(|| format!("the cap on `{name}`"), |it| self.describe(group, it)),
                 is_cap: store.is_none(),
                 used,
                 limit,
@@ -95,6 +96,17 @@ impl Views {
         };
         gauges.into_iter().map(describe).collect()
     }
+
+    fn describe(&self, group: GroupId, store: Store) -> String {
+        if store == Store::SessionStreamBytes
+            && let Some(session) = self.group(group).and_then(|it| it.shard.streams().longest())
+        {
+            return format!(
+                "the stream of session `{session}`, which drops its oldest events when full,"
+            );
+        }
+        store.what().to_owned()
+    }
 }
 
 impl Ledger {
@@ -102,7 +114,6 @@ impl Ledger {
         let shard = &self.shard;
         let mut usage = vec![
             Store::ArchivedTasks.usage(self.archived_tasks(), archived_max),
-            shard.streams().usage(shard.sessions().uses_disk()),
             shard.outbox().usage(),
             shard.schedules().usage(),
             shard.fairness().quotas().usage(),
@@ -111,6 +122,7 @@ impl Ledger {
         usage.extend(shard.tasks().usage(shard.journals().open_bytes()));
         usage.extend(finished_usage(shard.tasks(), shard.journals()));
         usage.extend(shard.sessions().usage(shard.streams().session_memory()));
+        usage.extend(shard.streams().usage(shard.sessions().uses_disk()));
         usage.extend(shard.kv.usage());
         usage
     }
@@ -165,6 +177,7 @@ impl Ledger {
             Store::ArchivedTasks => shard.archive().shares().heaviest(),
             Store::SessionBytes => largest(kv_namespaces(), |it| shard.kv.state_keys(it)),
             Store::SessionEventBytes => shard.streams().largest_user(false),
+            Store::SessionStreamBytes => shard.streams().longest().map(SessionId::namespace),
             Store::EventBytes => shard.streams().largest_user(shard.sessions().uses_disk()),
             Store::Schedules => {
                 commonest(shard.schedules().records().keys().map(|it| &*it.namespace))

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_types::doctor::FullStore;
 use quorate_types::rng::Rng;
 use quorate_types::service::{Consistency, Erasure, EventQuery, StateQuery, StreamId};
 use quorate_types::session::{EVENTS_MS_DEFAULT, Effects, SessionStatus};
@@ -360,4 +361,24 @@ fn random_turn(run: &mut Run, rng: &mut Rng) -> TaskId {
         _ => run.set(lease, Some(text(&id.to_string()))).unwrap(),
     }
     id
+}
+
+#[test]
+fn nearly_full_stream_is_reported_by_name_until_its_session_is_removed() {
+    let mut run = Run::new();
+    let is_stream = |store: &FullStore| store.name == "session_stream_bytes";
+    let data = "x".repeat(60_000);
+    for turn in 0..15 {
+        assert!(!run.views().full_stores(100).iter().any(is_stream), "turn {turn}");
+        let lease = run.begin_turn("long");
+        let events = (1..=15).map(|seq| event(seq, &data)).collect();
+        run.commit(lease, Effects { events, ..Effects::default() }).unwrap();
+    }
+
+    run.freeze_all();
+    let full = run.views().full_stores(100).into_iter().find(is_stream).unwrap();
+    assert!(full.what.contains("`work/long`"), "{full:?}");
+
+    run.apply(ShardCommand::RemoveSession(session("long"), false));
+    assert!(!run.views().full_stores(100).iter().any(is_stream));
 }
