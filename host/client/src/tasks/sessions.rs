@@ -16,8 +16,8 @@ use quorate_types::ticket::{SessionTicket, TicketRequest};
 use quorate_types::view::{Submitted, TaskView};
 use quorate_types::{Payload, RequestError, TaskId, TaskSpec};
 use reqwest::Method;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::events::{Source, TaskEventStream};
@@ -59,6 +59,32 @@ impl Client {
     pub fn session(&self, capability: &str, name: &str) -> Session {
         let id = SessionId::new(NAMESPACE_DEFAULT, capability, name);
         Session { client: self.clone(), id, settings: SessionSettings::default() }
+    }
+
+    /// The session of which a task is a turn. Unlike the label `quorate.session`, which any task can
+    /// have, this comes from the cluster.
+    pub async fn session_of(
+        &self,
+        task: TaskId,
+        consistency: Consistency,
+    ) -> Result<Option<SessionId>, ClientError> {
+        #[derive(Deserialize)]
+        struct Response {
+            spec: Spec,
+        }
+        #[derive(Deserialize)]
+        struct Spec {
+            namespace: String,
+            capabilities: Vec<String>,
+            session: Option<String>,
+        }
+
+        let request = HttpRequest::get(&["v1", "tasks", &task.to_string()]);
+        let request = request.query("consistency", consistency_name(consistency));
+        let Response { spec } = self.send(request).await?;
+
+        let names = spec.capabilities.first().zip(spec.session.as_ref());
+        Ok(names.map(|(capability, name)| SessionId::new(&spec.namespace, capability, name)))
     }
 
     /// Reads a page of a namespace's sessions, optionally of one capability.

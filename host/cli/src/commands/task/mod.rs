@@ -16,6 +16,7 @@ use quorate_types::http::TaskResponse;
 use quorate_types::progress::Progress;
 use quorate_types::queue::{TaskQuery, TaskSearch};
 use quorate_types::service::{Consistency, TaskFilter};
+use quorate_types::session::SessionId;
 use quorate_types::task::{LABEL_SESSION, Payload};
 use quorate_types::view::TaskView;
 use quorate_types::{TaskId, TaskState};
@@ -37,7 +38,12 @@ impl Session<'_> {
                 if response.task.stale {
                     notice("note: stale read; the leader may have newer state");
                 }
-                self.output.item(&response, fields)
+
+                let mut session = None;
+                if response.task.task.spec.labels.contains_key(LABEL_SESSION) {
+                    session = self.client.session_of(*id, consistency(*stale)).await?;
+                }
+                self.output.item(&response, |response| fields(response, session.as_ref()))
             }
             TaskCommand::Why { id, stale } => self.why(*id, consistency(*stale)).await,
             TaskCommand::Progress { id } => {
@@ -153,7 +159,7 @@ fn rows(tasks: &[WithWorkflow<TaskView>]) -> Table {
     table
 }
 
-fn fields(response: &WithWorkflow<TaskResponse>) -> Table {
+fn fields(response: &WithWorkflow<TaskResponse>, session: Option<&SessionId>) -> Table {
     let task = &response.task.task;
     let mut table = Table::fields();
     table.field("id", task.id);
@@ -163,10 +169,9 @@ fn fields(response: &WithWorkflow<TaskResponse>) -> Table {
         table.field(name, text);
     }
     table.field("namespace", &task.spec.namespace);
-    if let Some((capability, name)) =
-        task.spec.capabilities.first().zip(task.spec.labels.get(LABEL_SESSION))
-    {
-        table.field("session", format!("{} {}", quote(capability), quote(name)));
+    if let Some(session) = session {
+        table
+            .field("session", format!("{} {}", quote(session.capability()), quote(session.name())));
     }
     table.field("queue", &task.spec.queue);
     table.field("capabilities", task.spec.capabilities.join(", "));
@@ -189,7 +194,8 @@ fn fields(response: &WithWorkflow<TaskResponse>) -> Table {
         table.field("leased to", format!("{} ({})", lease.agent, lease.incarnation));
         table.field("policy epoch", lease.policy_epoch);
     }
-    for (name, value) in task.spec.labels.iter().filter(|(name, _value)| *name != LABEL_SESSION) {
+    let is_own = |name: &str| session.is_none() || name != LABEL_SESSION;
+    for (name, value) in task.spec.labels.iter().filter(|(name, _value)| is_own(name)) {
         table.field(&format!("label {name}"), value);
     }
     if let Some(result) = &task.result {
