@@ -4,11 +4,12 @@ use std::fs;
 use std::future::pending;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use quorate_client::{Client, Job, JobError, Worker};
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::task_event::TaskEventKind;
-use quorate_types::{Digest, TaskState};
+use quorate_types::{Digest, Payload, TaskSpec, TaskState};
 
 use super::{blob_file, data_dir, stored_blobs};
 use crate::harness::{
@@ -177,6 +178,44 @@ async fn chat_with_a_lost_pack_waits_and_never_reads_as_empty() {
     }
     assert_eq!(finished(&cluster.client, waiting).await.state, TaskState::Completed);
     assert_whole(&cluster.client, 0..1, 2).await;
+}
+
+/// Waits for a signal between two sets of large steps, and returns whether each replayed its value.
+async fn report(job: Job) -> Result<String, JobError> {
+    let mut is_whole = true;
+    for nth in 0..6 {
+        if nth == 3 {
+            job.signal("go").await?;
+        }
+        let attempt = job.attempt;
+        let step =
+            job.step(format!("step {nth}"), || async move { Ok((attempt, message(nth, 0))) });
+        let (ran_in, value): (u32, String) = step.await?;
+        is_whole &= value == message(nth, 0) && (nth >= 3 || ran_in == 1);
+    }
+    Ok(is_whole.to_string())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_workflow_replays_from_disk_after_a_killed_leader() {
+    let mut cluster = cluster(3, 1, 1).await;
+    let serve =
+        |client| tokio::spawn(Worker::new(client).task("report", report).run_until(pending()));
+    let first = serve(cluster.connect());
+    let spec = TaskSpec { capabilities: vec!["report".to_owned()], ..TaskSpec::default() };
+    let id = cluster.client.submit(spec).await.expect("accepted").id;
+
+    let on_disk = async |client: &Client| metric(client, "quorate_session_disk_bytes").await;
+    until_async("cold values", async || on_disk(&cluster.at(0)).await.filter(|it| *it > 0)).await;
+    first.abort();
+    let leader = leader_index(&cluster.client).await;
+    cluster.kill_node(leader).expect("killed");
+
+    let _second = serve(cluster.at(3));
+    let client = cluster.at((leader + 1) % 3);
+    client.signal(id, "go", Bytes::new()).await.expect("sent");
+    assert_eq!(finished(&client, id).await.result, Some(Payload::Inline("true".into())));
+    until_async("a thaw", async || on_disk(&client).await.filter(|it| *it == 0)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

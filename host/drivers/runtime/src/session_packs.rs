@@ -7,6 +7,7 @@ use futures::future::try_join_all;
 use openraft_rt::AsyncRuntime;
 use quorate_kernel::StoredPacks;
 use quorate_ledger::{ColdRead, Ledger, SessionDraft, ShardCommand};
+use quorate_types::service::StreamId;
 use quorate_types::{Digest, Disk, Network, RequestError};
 
 use crate::archive::{STORED_AT_ONCE, blocking};
@@ -76,13 +77,18 @@ pub(crate) async fn load<RT: AsyncRuntime, D: Disk, W: Network>(
     blobs: &BlobExchange<RT, D, W>,
     mut read: ColdRead,
 ) -> Result<ColdRead, RequestError> {
-    while let Some((pack, session)) = read.wanted().zip(read.session().cloned()) {
+    let owner = match read.owner() {
+        StreamId::Session(session) => format!("session `{session}`"),
+        StreamId::Task(task) => format!("the journal of task {task}"),
+    };
+
+    while let Some(pack) = read.wanted() {
         // The whole digest would let a client download the other sessions of the pack.
         let short = pack.short();
         // A server that is down may have the pack, so this is not final.
         let unreadable = |cause: &dyn std::fmt::Display| {
             RequestError::Unavailable(format!(
-                "session `{session}` cannot be read from pack {short}: {cause}; run `quorate doctor`"
+                "{owner} cannot be read from pack {short}: {cause}; run `quorate doctor`"
             ))
         };
 

@@ -11,7 +11,7 @@ use quorate_ledger::{
 use quorate_types::agent::AGENT_RETENTION_MS;
 use quorate_types::kv::LeaseId;
 use quorate_types::recovery::Loss;
-use quorate_types::session::SessionId;
+use quorate_types::service::StreamId;
 use quorate_types::{AgentSpec, GroupId, GroupRole, NodeId, RequestError, TaskId};
 
 use super::attempts::Ending;
@@ -39,7 +39,7 @@ pub(super) enum Proposal {
     Sweep,
     Schedules,
     Archive(PackSource),
-    Thaw(SessionId),
+    Thaw(StreamId),
     Resume,
     Delivered(GroupId),
     Limits,
@@ -84,8 +84,8 @@ impl Leader {
             while let Some((source, command)) = led.archivers.poll(cx, group) {
                 led.propose(cx, group, command, Proposal::Archive(source));
             }
-            while let Some((session, command)) = led.thawer.poll(cx, group) {
-                led.propose(cx, group, command, Proposal::Thaw(session));
+            while let Some((owner, command)) = led.thawer.poll(cx, group) {
+                led.propose(cx, group, command, Proposal::Thaw(owner));
             }
             if let Some(command) = led.resumer.poll(cx, group, &|it| self.offers.takes_work(it)) {
                 led.propose(cx, group, command, Proposal::Resume);
@@ -115,9 +115,9 @@ impl Leader {
             Proposal::Adopt => led.adopting = false,
             Proposal::Schedules => led.scheduler.on_result(cx.now.mono, &result),
             Proposal::Archive(source) => led.archivers.on_result(source),
-            Proposal::Thaw(session) => {
+            Proposal::Thaw(owner) => {
                 let is_refused = matches!(result, Ok((_index, Outcome::Rejected(_))));
-                led.thawer.on_result(cx.now.mono, session, is_refused);
+                led.thawer.on_result(cx.now.mono, owner, is_refused);
             }
             Proposal::Resume => led.resumer.on_result(),
             Proposal::Delivered(to) if result.is_err() => led.courier.on_removal_failed(to),

@@ -1,4 +1,5 @@
 //! Brings back the state of sessions whose turn has come: reads it from its pack, and proposes it.
+//! It does the same for the journals of completed tasks, so that they can be archived.
 //!
 //! The ledger lists those sessions, so a new leader takes up where the last one stopped. A session
 //! whose pack cannot be read waits, and delays no other.
@@ -7,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use quorate_ledger::{ColdRead, SessionRead, ShardCommand};
-use quorate_types::session::SessionId;
+use quorate_types::service::StreamId;
 use quorate_types::{GroupId, RequestError, Time};
 
 use super::Leader;
@@ -22,12 +23,12 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Thawer {
     /// The sessions that are being loaded or proposed.
-    busy: BTreeSet<SessionId>,
-    loading: BTreeMap<Ticket, SessionId>,
-    loaded: VecDeque<(SessionId, ShardCommand)>,
-    paused: BTreeSet<SessionId>,
+    busy: BTreeSet<StreamId>,
+    loading: BTreeMap<Ticket, StreamId>,
+    loaded: VecDeque<(StreamId, ShardCommand)>,
+    paused: BTreeSet<StreamId>,
     /// The end of each pause, in order.
-    pauses: VecDeque<(Time, SessionId)>,
+    pauses: VecDeque<(Time, StreamId)>,
 }
 
 impl Thawer {
@@ -40,7 +41,7 @@ impl Thawer {
         &mut self,
         cx: &mut Ctx<'_>,
         group: GroupId,
-    ) -> Option<(SessionId, ShardCommand)> {
+    ) -> Option<(StreamId, ShardCommand)> {
         while let Some((_until, id)) =
             self.pauses.pop_front_if(|(until, _id)| *until <= cx.now.mono)
         {
@@ -48,23 +49,31 @@ impl Thawer {
         }
 
         let ledger = cx.view.group(group)?;
-        for id in ledger.waking_sessions().take(BUSY_MAX + self.paused.len()) {
-            if self.busy.len() == BUSY_MAX {
+        let examined = BUSY_MAX + self.paused.len();
+        let sessions = ledger.waking_sessions().take(examined).filter(|id| ledger.may_thaw(id));
+        let journals =
+            ledger.completed_cold_journals().take(examined).map(SessionRead::ThawJournal);
+
+        // A user waits for a session, and nobody for a journal.
+        for read in sessions.cloned().map(SessionRead::Thaw).chain(journals) {
+            let id = read.owner();
+            let is_journal = matches!(id, StreamId::Task(_));
+            if self.busy.len() >= if is_journal { BUSY_MAX / 4 } else { BUSY_MAX } {
                 break;
             }
-            if self.paused.contains(id) || self.busy.contains(id) || !ledger.may_thaw(id) {
+            if self.paused.contains(&id) || self.busy.contains(&id) {
                 continue;
             }
 
-            let read = ColdRead::new(cx.view.clone(), SessionRead::Thaw(id.clone()));
+            let read = ColdRead::new(cx.view.clone(), read);
             let ticket = cx.emit_ticketed(|ticket| Effect::ReadSession(ticket, Box::new(read)));
             self.busy.insert(id.clone());
-            self.loading.insert(ticket, id.clone());
+            self.loading.insert(ticket, id);
         }
         self.loaded.pop_front()
     }
 
-    pub(super) fn on_result(&mut self, now: Time, id: SessionId, has_failed: bool) {
+    pub(super) fn on_result(&mut self, now: Time, id: StreamId, has_failed: bool) {
         self.busy.remove(&id);
         if has_failed {
             self.paused.insert(id.clone());
@@ -92,7 +101,7 @@ impl Leader {
             Ok(Some(command)) => thawer.loaded.push_back((id, command)),
             Ok(None) => thawer.on_result(now, id, false),
             Err(error) => {
-                tracing::warn!(%error, "cannot read the state of a session; its turns wait");
+                tracing::warn!(%error, "cannot bring a session or a journal back from disk");
                 thawer.on_result(now, id, true);
             }
         }

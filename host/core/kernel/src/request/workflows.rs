@@ -1,6 +1,6 @@
 //! The plans of requests about workflows. A workflow's tasks and journals are all in one shard.
 
-use quorate_ledger::{Ledger, ShardCommand, TaskRead};
+use quorate_ledger::{Ledger, SessionRead, ShardCommand, TaskRead};
 use quorate_types::error::check_size;
 use quorate_types::feature_level::{FEATURE_LEVEL_CLOCK_CORRECTION, FEATURE_LEVEL_PAUSES};
 use quorate_types::queue::TaskSearch;
@@ -70,6 +70,8 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
                 shard.journal(task, after).map(Reply::Journal)
             })?
             .with_records(TaskRead::Task(task))
+            // This is checked first, because the task may be archived while the read waits.
+            .with_session(SessionRead::Journal(task, after))
         }
         WorkflowRequest::Tree { task, limit, consistency } => {
             let limit = usize::try_from(limit).unwrap_or(usize::MAX);

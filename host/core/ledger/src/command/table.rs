@@ -422,6 +422,9 @@ commands! {
             = 158 in Shared, FEATURE_LEVEL_SESSION_PACKS;
         /// Like `SkipTime`, and also brings delayed turns of sessions forward.
         SkipTimeWithTurns(namespace: String, ms: u64) = 159 in Alone, FEATURE_LEVEL_PAUSES;
+        /// Brings values of a task's journal back from their pack.
+        ThawJournal(task: TaskId, values: Vec<(String, Bytes)>)
+            = 160 in Shared, FEATURE_LEVEL_SESSION_PACKS;
     } applied as ShardOperation {
         /// Like `Finish` for a single attempt, whose answer is the outcome: `Done` or `Rejected`.
         FinishOne(AttemptEnd, Option<RecoveryPlan>),

@@ -94,6 +94,9 @@ impl Ledger {
                 let name = &entry.content.name;
                 let value = entry.content.value.as_ref();
                 referrers.add_payload(value, format_args!("journal entry `{name}` of task {id}"));
+                if let Some(cold) = &entry.cold {
+                    referrers.add(cold.place.pack, format_args!("the journal of task {id}"));
+                }
             }
             if !task.state().is_final() {
                 for blob in &task.progress().blobs {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use quorate_types::Digest;
 use quorate_types::session::SessionId;
+use quorate_types::{Digest, TaskId};
 
 use crate::ledger::Ledger;
 use crate::shard::cold::ColdPacks;
@@ -28,11 +28,17 @@ pub fn pack_mentions(content: &[u8]) -> Result<BTreeSet<Digest>, PackError> {
 impl Ledger {
     const fn pack_source(&self) -> Source<'_> {
         let shard = &self.shard;
-        Source { sessions: shard.sessions(), streams: shard.streams(), tasks: shard.tasks() }
+        Source {
+            sessions: shard.sessions(),
+            streams: shard.streams(),
+            journals: shard.journals(),
+            tasks: shard.tasks(),
+        }
     }
 
-    pub(crate) const fn cold_packs(&self) -> [&ColdPacks; 2] {
-        [self.shard.sessions().packs(), self.shard.streams().packs()]
+    pub(crate) const fn cold_packs(&self) -> [&ColdPacks; 3] {
+        let shard = &self.shard;
+        [shard.sessions().packs(), shard.streams().packs(), shard.journals().cold_index().packs()]
     }
 
     /// Whether `ShardCommand::UseDisk` is due: the sessions have passed `memory_max`, or the events
@@ -48,7 +54,7 @@ impl Ledger {
         self.shard.sessions().uses_disk()
     }
 
-    /// An estimate of the memory that moving sessions to disk could free at most, bytes.
+    /// An estimate of the memory that moving sessions and journals to disk could free at most, bytes.
     pub const fn session_memory(&self) -> u64 {
         self.pack_source().memory()
     }
@@ -59,7 +65,7 @@ impl Ledger {
         self.pack_source().draft(memory_max)
     }
 
-    /// The blobs that have state or events of sessions.
+    /// The blobs that have state or events of sessions, or values of journals.
     pub fn session_packs(&self) -> impl Iterator<Item = Digest> {
         self.cold_packs().into_iter().flat_map(|packs| packs.live().keys()).copied()
     }
@@ -95,6 +101,11 @@ impl Ledger {
     /// The sessions whose current turn waits for state that is on disk, oldest turn first.
     pub fn waking_sessions(&self) -> impl Iterator<Item = &SessionId> {
         self.shard.sessions().waking()
+    }
+
+    /// The completed tasks whose journals still have values on disk.
+    pub fn completed_cold_journals(&self) -> impl Iterator<Item = TaskId> {
+        self.shard.journals().cold_index().completed().iter().copied()
     }
 
     /// Whether there is memory to bring a session's state back. Turns that end will make some.

@@ -153,10 +153,13 @@ impl Shard {
                 Ok(Outcome::Done)
             }
             ShardOperation::AdoptSessionPack(pack) => {
-                session_packs::adopt(cx, pack);
+                session_packs::adopt(cx, journals, pack);
                 Ok(Outcome::Done)
             }
             ShardOperation::ThawState(id, values) => session_packs::thaw(cx, journals, &id, values),
+            ShardOperation::ThawJournal(task, values) => {
+                session_packs::thaw_journal(cx, journals, task, values)
+            }
 
             ShardOperation::Cancel(task) => select::cancel(cx, journals, task),
             ShardOperation::CancelTasks(selector, grace_ms) => {

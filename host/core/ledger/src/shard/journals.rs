@@ -9,6 +9,7 @@
 
 mod cancel;
 mod cascade;
+mod cold;
 mod graph;
 pub(crate) mod large_values;
 mod notes;
@@ -26,6 +27,7 @@ mod table;
 mod write;
 
 pub(super) use self::cancel::CancelKind;
+pub(crate) use self::cold::value_checksum;
 pub(super) use self::notes::Notes;
 pub(crate) use self::read::PAGE_BYTES_MAX;
 pub(crate) use self::records::{Entry, Record};

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use super::blobs::JournalBlobs;
+use super::sessions::Values;
 use quorate_types::feature_level::FEATURE_LEVEL_STREAMS;
 use quorate_types::queue::ScopedName;
-use quorate_types::session::SessionId;
 use quorate_types::{Digest, TaskDefinition, TaskId};
 
 use super::archive::Pack;
@@ -129,13 +130,20 @@ impl Shard {
     }
 
     /// Brings a part of a session back. Only a reader's copy of the state may do this.
-    pub(crate) fn load_part(&mut self, id: &SessionId, part: PartContent) {
+    pub(crate) fn load_part(&mut self, part: PartContent) {
         match part {
-            PartContent::State(values) => {
-                self.sessions.thaw(id, values, &mut self.blobs, &mut self.kv);
+            PartContent::State(id, values) => {
+                self.sessions.thaw(&id, values, &mut self.blobs, &mut self.kv);
             }
             PartContent::Events(runs) => self.streams.thaw(runs),
+            PartContent::Value(_) => unreachable!("a journal's value is no part of a session"),
         }
+    }
+
+    /// Like [`Self::load_part`], for values of a journal.
+    pub(crate) fn load_values(&mut self, task: TaskId, values: Values) {
+        let mut blobs = JournalBlobs { blobs: &mut self.blobs, tasks: &self.tasks };
+        self.journals.thaw(task, values, &mut blobs);
     }
 
     /// Notes that a pack is lost. Only a reader's copy of the state may do this.

@@ -214,7 +214,10 @@ impl Shard {
                 self.blobs.uses.note(rewrite.new, UseKind::Opaque);
                 self.archive.rewrite_pack(rewrite, &mut self.blobs, &mut self.queues);
             }
-            Erasure::SessionPack(pack) => session_packs::adopt(&mut self.lend(at, events).cx, pack),
+            Erasure::SessionPack(pack) => {
+                let Lent { cx, journals, .. } = &mut self.lend(at, events);
+                session_packs::adopt(cx, journals, pack);
+            }
         }
     }
 }

@@ -3,41 +3,33 @@
 //! The leader writes parts of idle sessions into a pack. Once that is durable, it proposes the
 //! pack, and every replica replaces the parts that have not changed meanwhile by stubs. When a turn
 //! needs the state, the leader reads it and puts it in the log. Events never return to memory: a
-//! read loads them into its own copy of the ledger.
+//! read loads them into its own copy of the ledger. The values of journals use the same packs; see
+//! `journals::cold`.
 
 mod draft;
 mod file;
 
 use std::sync::Arc;
 
-use quorate_types::service::{SessionPack, SessionPart, Span, StreamId};
+use quorate_types::service::{SessionPack, Span, StreamId};
 use quorate_types::session::SessionId;
 use quorate_types::{RequestError, TaskId};
 
 pub use self::draft::{SessionDraft, SessionDrafts};
 pub(crate) use self::draft::{Source, rewrite};
-pub(crate) use self::file::{PartContent, is_session_pack, read_part, session_pack_mentions};
+pub(crate) use self::file::{
+    PartContent, is_session_pack, read_part, read_values, session_pack_mentions,
+};
 use super::cold::PackRef;
 use super::context::Ctx;
 use super::journals::Journals;
-use super::sessions::{Session, Sessions, Values, values_checksum};
-use super::streams::{Streams, runs_checksum};
+use super::sessions::{Session, Values, values_checksum};
+use super::streams::runs_checksum;
 use super::task::Task;
 use super::tasks::Tasks;
 use super::turns;
 use crate::blob_uses::UseKind;
 use crate::outcome::{Outcome, StepResult};
-
-/// The place of a part, if it is on disk.
-fn place_of(sessions: &Sessions, streams: &Streams, part: &SessionPart) -> Option<PackRef> {
-    let place = match &part.span {
-        Span::State(..) => sessions.stub(&part.session, part.checksum)?.place,
-        Span::Events(_first, last) => {
-            streams.stub(&StreamId::Session(part.session.clone()), *last)?.place
-        }
-    };
-    (place.checksum == part.checksum).then_some(place)
-}
 
 /// Whether a turn is running, or a retry could run it again. A retry takes the turn's saves out of
 /// the state and counts its events, so both must stay in memory.
@@ -56,47 +48,67 @@ fn may_freeze_state(session: &Session, tasks: &Tasks) -> bool {
 }
 
 /// Points each part of a pack to it, unless the part has changed or gone since it was written.
-pub(super) fn adopt(cx: &mut Ctx<'_>, pack: SessionPack) {
+pub(super) fn adopt(cx: &mut Ctx<'_>, journals: &mut Journals, pack: SessionPack) {
     // Even if the pack is not needed after all, no later entry will refer to it.
     cx.store.blobs_mut().uses.note(pack.digest, UseKind::SessionPack);
 
     let pack_bytes = pack.parts.iter().map(|(_part, bytes)| *bytes).fold(0, u32::saturating_add);
     for (part, part_bytes) in pack.parts {
         let place = PackRef { pack: pack.digest, pack_bytes, part_bytes, checksum: part.checksum };
-        if place_of(cx.store.sessions(), cx.streams, &part).is_none() {
-            freeze(cx, &part, place);
-            continue;
-        }
+        let source = Source {
+            sessions: cx.store.sessions(),
+            streams: cx.streams,
+            journals,
+            tasks: cx.tasks(),
+        };
+        let is_on_disk = source.place_of(&part).is_some();
 
         match part.span {
-            Span::State(..) => cx.store.sessions_mut().relocate(&part.session, place),
-            Span::Events(_first, last) => {
-                cx.streams.relocate(&StreamId::Session(part.session), last, place);
+            Span::State(id, ..) if is_on_disk => cx.store.sessions_mut().relocate(&id, place),
+            Span::State(id, first, last) => freeze_state(cx, &id, &first, &last, place),
+            Span::Events(id, _first, last) if is_on_disk => {
+                cx.streams.relocate(&StreamId::Session(id), last, place);
+            }
+            Span::Events(id, first, last) => freeze_events(cx, &id, first, last, place),
+            Span::Value(task, name) => {
+                journals.freeze(task, &name, place, &mut cx.store.journal_blobs());
             }
         }
     }
 }
 
-fn freeze(cx: &mut Ctx<'_>, part: &SessionPart, place: PackRef) {
-    let Some(session) = cx.store.sessions().get(&part.session) else { return };
-    match &part.span {
-        Span::State(first, last) => {
-            let values = cx.store.sessions().values_between(&session.id, first, last);
-            let is_unchanged = values_checksum(&session.id, &values) == part.checksum
-                || cx.faults.injected().newer_value_replaced;
-            if is_unchanged && may_freeze_state(session, cx.tasks()) {
-                cx.store.freeze_state(&part.session, values, place, cx.kv);
-            }
-        }
-        Span::Events(first, last) => {
-            let stream = StreamId::Session(session.id.clone());
-            let Some(runs) = cx.streams.turns_between(&stream, *first, *last) else { return };
-            let have_ended = runs.iter().all(|run| !may_run(session, cx.tasks(), run.task));
-            if have_ended && runs_checksum(&runs) == part.checksum {
-                cx.streams.freeze(&runs, place);
-            }
-        }
+fn freeze_state(cx: &mut Ctx<'_>, id: &SessionId, first: &str, last: &str, place: PackRef) {
+    let Some(session) = cx.store.sessions().get(id) else { return };
+    let values = cx.store.sessions().values_between(id, first, last);
+
+    let is_unchanged =
+        values_checksum(id, &values) == place.checksum || cx.faults.injected().newer_value_replaced;
+    if is_unchanged && may_freeze_state(session, cx.tasks()) {
+        cx.store.freeze_state(id, values, place, cx.kv);
     }
+}
+
+fn freeze_events(cx: &mut Ctx<'_>, id: &SessionId, first: u64, last: u64, place: PackRef) {
+    let Some(session) = cx.store.sessions().get(id) else { return };
+    let stream = StreamId::Session(session.id.clone());
+    let Some(runs) = cx.streams.turns_between(&stream, first, last) else { return };
+
+    let have_ended = runs.iter().all(|run| !may_run(session, cx.tasks(), run.task));
+    if have_ended && runs_checksum(&runs) == place.checksum {
+        cx.streams.freeze(&runs, place);
+    }
+}
+
+pub(super) fn thaw_journal(
+    cx: &mut Ctx<'_>,
+    journals: &mut Journals,
+    task: TaskId,
+    values: Values,
+) -> StepResult {
+    if !journals.thaw(task, values, &mut cx.store.journal_blobs()) {
+        return Err(RequestError::Conflict(format!("task {task} has no such values on disk")));
+    }
+    Ok(Outcome::Done)
 }
 
 /// Brings a part of a session's state back. The last part lets the current turn run.

@@ -16,7 +16,7 @@ use quorate_types::recovery::{Loss, NextAttempt, TaskSelector};
 use quorate_types::rotation::{RotationStep, SecretId};
 use quorate_types::service::{Erasure, PackRewrite, SessionPack, SessionPart, Span};
 use quorate_types::view::Submitted;
-use quorate_types::{RequestError, Submission, cbor};
+use quorate_types::{RequestError, Submission, TaskId, cbor};
 
 use self::samples::{Samples, all, check, variants, wrap};
 use self::session_values::*;
@@ -240,6 +240,7 @@ fn shard_commands() -> Samples<ShardCommand> {
         "use-disk" => UseDisk,
         "skip-time-with-turns" => SkipTimeWithTurns("team".into(), 86_400_000),
         "adopt-session-pack" => AdoptSessionPack(session_pack()),
+        "thaw-journal" => ThawJournal(TaskId(5), vec![("step".to_owned(), "value".into())]),
         "thaw-state" => ThawState(session_id(), vec![("key".to_owned(), "value".into())]),
         "submit-turns" => SubmitTasks(crate::TaskBatch::group(vec![turn()])),
         "write-with-events" => WriteWithNotes(sending_write()),
@@ -441,7 +442,11 @@ fn delay_marks_match_frozen_samples() {
 }
 
 fn session_pack() -> SessionPack {
-    let spans = [Span::State("a".to_owned(), "z".to_owned()), Span::Events(1, 999_999)];
-    let parts = spans.map(|span| (SessionPart { session: session_id(), span, checksum: 7 }, 100));
+    let spans = [
+        Span::State(session_id(), "a".to_owned(), "z".to_owned()),
+        Span::Events(session_id(), 1, 999_999),
+        Span::Value(TaskId(5), "step".to_owned()),
+    ];
+    let parts = spans.map(|span| (SessionPart { span, checksum: 7 }, 100));
     SessionPack { digest: DIGEST, parts: parts.into() }
 }

@@ -57,6 +57,7 @@ impl Journals {
             workflow.finished = Some(cx.at.now);
             workflow.missing = 0;
             workflow.namespace = Some(task.spec.namespace.as_str().into());
+            workflow.is_completed = task.result().is_some();
             workflow.cascade = cascade.then_some(Cascade::End);
         });
     }

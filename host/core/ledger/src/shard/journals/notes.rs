@@ -94,8 +94,10 @@ impl Journals {
             // The check has let no other entry of another kind pass.
             assert!(stored.content.is_early_signal(), "`{}` changes its kind", new.name);
             let name = format!("{}{}", note::UNREAD, new.name);
-            let moved =
-                Entry { content: JournalEntry { name, ..stored.content.clone() }, ..*stored };
+            let moved = Entry {
+                content: JournalEntry { name, ..stored.content.clone() },
+                ..stored.clone()
+            };
             self.append_entry(moved, blobs);
         }
         self.drop_entry(task, &format!("{}{}", note::RUNNING, new.name), blobs);

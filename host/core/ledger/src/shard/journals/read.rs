@@ -11,6 +11,7 @@ use super::saves::SAVED;
 use super::table::Journals;
 use crate::clock::CivilClock;
 use crate::shard::archive::Archive;
+use crate::shard::cold::PackRef;
 use crate::shard::listing::Listing;
 use crate::shard::task::Task;
 
@@ -19,6 +20,13 @@ const PAGE_MAX: usize = 1000;
 pub(crate) const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
 /// The names that describe a wait.
 const WAITING_NAMES_MAX: usize = 3;
+
+#[derive(PartialEq, Eq)]
+enum PageEnd {
+    Last,
+    Full,
+    OnDisk(PackRef),
+}
 
 fn entry_view(Entry { content, .. }: &Entry, clock: &CivilClock) -> JournalEntry {
     let display = |time| clock.display(time);
@@ -31,18 +39,39 @@ fn entry_view(Entry { content, .. }: &Entry, clock: &CivilClock) -> JournalEntry
 }
 
 impl Journals {
+    /// A page ends early at an entry whose value is on disk.
     pub(crate) fn page(&self, task: TaskId, after: u64, clock: &CivilClock) -> JournalPage {
-        let mut page = JournalPage::default();
+        let (entries, end) = self.page_entries(task, after);
+        let entries = entries.into_iter().map(|entry| entry_view(entry, clock)).collect();
+        JournalPage { entries, more: end != PageEnd::Last }
+    }
+
+    /// The value on disk at which a page would end early.
+    pub(crate) fn page_on_disk(&self, task: TaskId, after: u64) -> Option<PackRef> {
+        if self.size(task).cold == 0 {
+            return None;
+        }
+        let (_entries, PageEnd::OnDisk(place)) = self.page_entries(task, after) else {
+            return None;
+        };
+        Some(place)
+    }
+
+    fn page_entries(&self, task: TaskId, after: u64) -> (Vec<&Entry>, PageEnd) {
+        let mut entries = Vec::new();
         let mut bytes = 0;
         for entry in self.entries(task, after).filter(|it| !it.content.name.starts_with(SAVED)) {
-            if page.entries.len() == PAGE_MAX || bytes >= PAGE_BYTES_MAX {
-                page.more = true;
-                break;
+            if entries.len() == PAGE_MAX || bytes >= PAGE_BYTES_MAX {
+                return (entries, PageEnd::Full);
             }
+            if let Some(cold) = &entry.cold {
+                return (entries, PageEnd::OnDisk(cold.place));
+            }
+
             bytes += usize::try_from(entry.size().bytes).unwrap_or(PAGE_BYTES_MAX);
-            page.entries.push(entry_view(entry, clock));
+            entries.push(entry);
         }
-        page
+        (entries, PageEnd::Last)
     }
 
     /// The first pending entries of a task's wait.

@@ -5,16 +5,21 @@ use std::collections::BTreeSet;
 use std::ops::Not;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use quorate_types::workflow::{EntryKind, JournalEntry, note};
 use quorate_types::{Digest, Payload, TaskId, Time};
 
 use crate::set_hash::{Canonical, HashWriter, RecordHash, canonical};
+use crate::shard::cold::PackRef;
 
 /// The memory of an entry and its index keys, apart from its name, value and error. It decides
 /// admission and purging, so it can change only with a feature level.
 const ENTRY_OVERHEAD_BYTES: usize = 320;
+/// A smaller value frees too little memory to be worth a read from disk. This decides which parts of a
+/// pack are adopted, so it too can change only with a feature level.
+const MOVABLE_BYTES_MIN: usize = 512;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -67,6 +72,9 @@ pub(crate) struct Workflow {
     /// The task's namespace, once it has ended. Derived.
     #[serde(skip)]
     pub(crate) namespace: Option<Arc<str>>,
+    /// Whether the task has ended with a result. Derived.
+    #[serde(skip)]
+    pub(crate) is_completed: bool,
 }
 
 impl Workflow {
@@ -81,6 +89,7 @@ impl Workflow {
             cascade: None,
             graph: None,
             namespace: None,
+            is_completed: false,
         }
     }
 
@@ -102,6 +111,17 @@ pub(crate) struct Entry {
     /// feature level 26.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) began_after: Option<u64>,
+    /// Stands for the value while that is on disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cold: Option<Box<ColdValue>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ColdValue {
+    pub(crate) place: PackRef,
+    /// The size of the value, which the limit on one journal still counts.
+    pub(crate) bytes: u64,
 }
 
 impl Entry {
@@ -119,11 +139,20 @@ impl Entry {
             task: None,
             due: None,
         };
-        Self { owner, content, handled: false, began_after: None }
+        Self { owner, content, handled: false, began_after: None, cold: None }
     }
 
     pub(crate) const fn is_pending(&self) -> bool {
         self.content.settled.is_none()
+    }
+
+    /// The value, if it may move to disk.
+    pub(crate) fn movable_value(&self) -> Option<&Bytes> {
+        let JournalEntry { name, kind, value, error, .. } = &self.content;
+        let Some(Payload::Inline(value)) = value else { return None };
+
+        let is_result = matches!(kind, EntryKind::Step | EntryKind::Child) && error.is_none();
+        (value.len() >= MOVABLE_BYTES_MIN && is_result && !note::is_note(name)).then_some(value)
     }
 
     pub(crate) fn size(&self) -> JournalSize {
@@ -133,14 +162,17 @@ impl Entry {
         let is_written = matches!(kind, EntryKind::Step | EntryKind::Signal);
         let wide = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
         let is_early = self.content.is_early_signal();
+        let on_disk = self.cold.as_ref().map_or(0, |cold| cold.bytes);
         JournalSize {
             entries: 1,
+            cold: u32::from(self.cold.is_some()),
+            movable_bytes: wide(self.movable_value().map_or(0, Bytes::len)),
             early_signals: u32::from(is_early),
             early_bytes: if is_early { wide(content) } else { 0 },
             notes: u32::from(!is_early && note::is_note(name)),
             settled: u32::from(!self.is_pending()),
             bytes: wide(ENTRY_OVERHEAD_BYTES + name.len() + content),
-            written_bytes: if is_written { wide(content) } else { 0 },
+            written_bytes: if is_written { wide(content) + on_disk } else { 0 },
         }
     }
 }
@@ -187,7 +219,7 @@ impl Canonical for Parent {
 
 impl Canonical for Entry {
     fn write(&self, out: &mut HashWriter) {
-        let Self { owner, content, handled, began_after } = self;
+        let Self { owner, content, handled, began_after, cold } = self;
         owner.write(out);
         content.write(out);
         handled.write(out);
@@ -195,13 +227,26 @@ impl Canonical for Entry {
         if let Some(seq) = began_after {
             seq.write(out);
         }
+        if let Some(cold) = cold {
+            (cold.place, cold.bytes).write(out);
+        }
     }
 }
 
 impl Canonical for Workflow {
     fn write(&self, out: &mut HashWriter) {
-        let Self { task, parent, seq, missing, finished, cancel_by, cascade, graph, namespace: _ } =
-            self;
+        let Self {
+            task,
+            parent,
+            seq,
+            missing,
+            finished,
+            cancel_by,
+            cascade,
+            graph,
+            namespace: _,
+            is_completed: _,
+        } = self;
         task.write(out);
         parent.write(out);
         (*seq, *missing).write(out);
@@ -248,6 +293,9 @@ pub(crate) struct JournalSize {
     pub(crate) early_signals: u32,
     pub(crate) early_bytes: u64,
     pub(crate) notes: u32,
+    /// The entries whose value is on disk, and the bytes that could follow them.
+    pub(crate) cold: u32,
+    pub(crate) movable_bytes: u64,
 }
 
 impl JournalSize {
@@ -259,6 +307,8 @@ impl JournalSize {
         self.early_signals += other.early_signals;
         self.early_bytes += other.early_bytes;
         self.notes += other.notes;
+        self.cold += other.cold;
+        self.movable_bytes += other.movable_bytes;
     }
 
     pub(super) const fn remove(&mut self, other: Self) {
@@ -269,5 +319,7 @@ impl JournalSize {
         self.early_signals -= other.early_signals;
         self.early_bytes -= other.early_bytes;
         self.notes -= other.notes;
+        self.cold -= other.cold;
+        self.movable_bytes -= other.movable_bytes;
     }
 }

@@ -42,8 +42,9 @@ impl Journals {
         match record {
             Record::Workflow(mut workflow) => {
                 let ended = tasks.get(workflow.task).filter(|_task| workflow.finished.is_some());
-                Arc::make_mut(&mut workflow).namespace =
-                    ended.map(|task| task.spec.namespace.as_str().into());
+                let derived = Arc::make_mut(&mut workflow);
+                derived.namespace = ended.map(|task| task.spec.namespace.as_str().into());
+                derived.is_completed = ended.is_some_and(|task| task.result().is_some());
                 self.insert_workflow(workflow);
             }
             Record::Entry(entry) => self.store_entry(entry, &mut JournalBlobs { blobs, tasks }),

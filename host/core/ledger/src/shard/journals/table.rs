@@ -8,6 +8,7 @@ use imbl::{OrdMap, OrdSet};
 use quorate_types::workflow::{EntryKind, note};
 use quorate_types::{TaskId, Time};
 
+use super::cold::ColdIndex;
 use super::records::{Entry, JournalSize, Parent, Record, Wait, Workflow};
 use crate::set_hash::SetHash;
 use crate::shard::shares::Shares;
@@ -37,6 +38,7 @@ pub(crate) struct Journals {
     /// Finished tasks that have a journal, by the time of their end, and weighed by its size.
     finished: Shares,
     open_bytes: u64,
+    cold: ColdIndex,
 }
 
 /// Adds a key to a set, or removes it.
@@ -157,16 +159,21 @@ impl Journals {
         self.open_bytes
     }
 
+    pub(crate) const fn cold_index(&self) -> &ColdIndex {
+        &self.cold
+    }
+
     pub(crate) const fn finished(&self) -> &Shares {
         &self.finished
     }
 
     /// Whether a completed task must stay in memory: its journal may still get the outcome of
-    /// another task, or another journal its result.
+    /// another task, or another journal its result, or some of its values are still on disk.
     pub(crate) fn pins_in_memory(&self, task: TaskId) -> bool {
         let awaits_task = |entry: &Entry| entry.is_pending() && entry.content.task.is_some();
         let next = self.retriable.get_next(&(task, (TaskId(0), Arc::from(""))));
         next.is_some_and(|(linked, _key)| *linked == task)
+            || self.cold.completed().contains(&task)
             || self
                 .get(task)
                 .is_some_and(|it| it.cascade.is_some() || self.entries(task, 0).any(awaits_task))
@@ -240,7 +247,11 @@ impl Journals {
         toggle(&mut self.graces, workflow.grace_key(), present);
         toggle(&mut self.cascades, cascade.map(|_cascade| task), present);
         let key = finished.filter(|_end| seq > 0).map(|end| (end, task));
-        self.count_bytes(workflow.namespace.as_deref(), key, self.size(task).bytes, present);
+        let size = self.size(task);
+        self.count_bytes(workflow.namespace.as_deref(), key, size.bytes, present);
+        if present && (size.cold > 0 || size.movable_bytes > 0) {
+            self.cold.update(task, size, Some(&workflow));
+        }
         self.hash(&Record::Workflow(workflow), present);
     }
 
@@ -285,6 +296,13 @@ impl Journals {
         }
         let ended_in = self.get(entry.owner).and_then(|it| it.namespace.clone());
         self.count_bytes(ended_in.as_deref(), None, one.bytes, present);
+
+        if let Some(cold) = &entry.cold {
+            self.cold.packs.count(cold.place, present);
+        }
+        if one.cold > 0 || one.movable_bytes > 0 {
+            self.cold.update(entry.owner, all, self.workflows.get(&entry.owner).map(Arc::as_ref));
+        }
         self.hash(&Record::Entry(entry), present);
     }
 

@@ -2,18 +2,22 @@
 //! policy, and not a replicated rule. It visits all data in memory, so it runs off the event loop.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 
 use quorate_types::service::{SessionPack, SessionPart, Span, StreamId};
-use quorate_types::{Digest, Time};
+use quorate_types::{Digest, TaskId, Time};
 
 use super::file::{self, PartContent};
-use super::{may_freeze_state, may_run, place_of};
+use super::{may_freeze_state, may_run};
+use crate::shard::cold::PackRef;
+use crate::shard::journals::{Entry, Journals};
 use crate::shard::packs::{PackError, length};
 use crate::shard::sessions::{Session, Sessions, value_memory};
 use crate::shard::streams::{Content, Run, Stream, Streams};
+use crate::shard::task::{Phase, Task};
 use crate::shard::tasks::Tasks;
 
 /// A part of the state ends at this size, so that the command which brings it back fits the log.
@@ -54,21 +58,44 @@ pub struct SessionDrafts {
 
 /// A part that may move.
 struct Candidate<'a> {
-    session: &'a Session,
+    namespace: &'a str,
+    /// The time at which the session or the task was last in use.
+    active: Time,
     span: Span,
     memory: u64,
+}
+
+impl<'a> Candidate<'a> {
+    fn of_session(session: &'a Session, span: Span, memory: u64) -> Self {
+        Self { namespace: session.id.namespace(), active: session.active, span, memory }
+    }
 }
 
 /// The parts of a shard that packs are written from.
 pub(crate) struct Source<'a> {
     pub(crate) sessions: &'a Sessions,
     pub(crate) streams: &'a Streams,
+    pub(crate) journals: &'a Journals,
     pub(crate) tasks: &'a Tasks,
 }
 
 impl<'a> Source<'a> {
     pub(crate) const fn memory(&self) -> u64 {
-        self.sessions.inline_memory() + self.streams.warm_memory()
+        self.sessions.inline_memory()
+            + self.streams.warm_memory()
+            + self.journals.cold_index().movable_bytes()
+    }
+
+    /// The place of a part, if it is on disk.
+    pub(super) fn place_of(&self, part: &SessionPart) -> Option<PackRef> {
+        let place = match &part.span {
+            Span::State(id, ..) => self.sessions.stub(id, part.checksum)?.place,
+            Span::Events(id, _first, last) => {
+                self.streams.stub(&StreamId::Session(id.clone()), *last)?.place
+            }
+            Span::Value(task, name) => self.journals.place_of(*task, name)?,
+        };
+        (place.checksum == part.checksum).then_some(place)
     }
 
     /// Writes packs of the sessions that have been idle for longest, so that three quarters of
@@ -76,18 +103,22 @@ impl<'a> Source<'a> {
     pub(crate) fn draft(&self, memory_max: u64) -> SessionDrafts {
         let mut candidates = self.candidates();
         let movable: u64 = candidates.iter().map(|it| it.memory).sum();
-        candidates.sort_by_key(|it| it.session.active);
+        candidates.sort_by_key(|it| it.active);
 
-        // State and events die at different times, so they do not share a pack.
-        let mut open = BTreeMap::<(&str, bool), (usize, u64)>::new();
+        // Each kind of data dies at its own time, so they do not share a pack.
+        let mut open = BTreeMap::<(&str, u8), (usize, u64)>::new();
         let mut packs = Vec::<Vec<Candidate<'_>>>::new();
         let mut excess = self.memory().saturating_sub(memory_max / 4 * 3);
         for candidate in candidates {
             if excess == 0 {
                 break;
             }
-            let class =
-                (candidate.session.id.namespace(), matches!(candidate.span, Span::State(..)));
+            let kind = match candidate.span {
+                Span::State(..) => 0,
+                Span::Events(..) => 1,
+                Span::Value(..) => 2,
+            };
+            let class = (candidate.namespace, kind);
             let has_space = |(nth, bytes): &(usize, u64)| {
                 *bytes + candidate.memory <= PACK_BYTES && packs[*nth].len() < PACK_PARTS_MAX
             };
@@ -121,7 +152,28 @@ impl<'a> Source<'a> {
             }
             self.add_events(session, &mut candidates);
         }
+        for task in self.journals.cold_index().movable().keys() {
+            self.add_values(*task, &mut candidates);
+        }
         candidates
+    }
+
+    fn add_values(&self, id: TaskId, candidates: &mut Vec<Candidate<'a>>) {
+        // A task that runs, or is about to, reads its journal.
+        let waits =
+            |task: &&Arc<Task>| task.lease().is_none() && task.progress().stage != Phase::Queued;
+        let Some(task) = self.tasks.get(id).filter(waits) else { return };
+        let namespace = task.spec.namespace.as_str();
+        let times =
+            self.journals.entries(id, 0).map(|it| it.content.settled.unwrap_or(it.content.created));
+        let active = times.max().unwrap_or(task.created);
+
+        for entry in self.journals.entries(id, 0) {
+            if let Some(value) = entry.movable_value() {
+                let span = Span::Value(id, entry.content.name.clone());
+                candidates.push(Candidate { namespace, active, span, memory: value.len() as u64 });
+            }
+        }
     }
 
     fn add_state(&self, session: &'a Session, candidates: &mut Vec<Candidate<'a>>) {
@@ -136,8 +188,8 @@ impl<'a> Source<'a> {
                 memory += value_memory(key, value);
             }
 
-            let span = Span::State(first.to_owned(), last.to_owned());
-            candidates.push(Candidate { session, span, memory });
+            let span = Span::State(session.id.clone(), first.to_owned(), last.to_owned());
+            candidates.push(Candidate::of_session(session, span, memory));
         }
     }
 
@@ -174,19 +226,25 @@ impl<'a> Source<'a> {
     fn write(&self, candidates: Vec<Candidate<'_>>) -> SessionDraft {
         let mut file = file::new_file();
         let mut parts = Vec::new();
-        for Candidate { session: Session { id, .. }, span, .. } in candidates {
+        for Candidate { span, .. } in candidates {
             let content = match &span {
-                Span::State(first, last) => {
-                    PartContent::State(self.sessions.values_between(id, first, last))
+                Span::State(id, first, last) => {
+                    PartContent::State(id.clone(), self.sessions.values_between(id, first, last))
                 }
-                Span::Events(first, last) => {
+                Span::Events(id, first, last) => {
                     let stream = StreamId::Session(id.clone());
                     let runs = self.streams.turns_between(&stream, *first, *last);
                     PartContent::Events(runs.unwrap_or_else(|| unreachable!("turns were chosen")))
                 }
+                Span::Value(task, name) => {
+                    let value = self.journals.entry(*task, name).and_then(Entry::movable_value);
+                    PartContent::Value(
+                        value.unwrap_or_else(|| unreachable!("it was chosen")).clone(),
+                    )
+                }
             };
 
-            let part = SessionPart { session: id.clone(), span, checksum: content.checksum(id) };
+            let part = SessionPart { span, checksum: content.checksum() };
             let bytes = file::append(&mut file, &part, &content);
             parts.push((part, bytes));
         }
@@ -197,7 +255,8 @@ impl<'a> Source<'a> {
 /// A single run is the end of a turn without events, which is smaller than its stub would be.
 fn events_candidate<'a>(session: &'a Session, runs: &[&Run], memory: u64) -> Option<Candidate<'a>> {
     let [first, .., last] = runs else { return None };
-    Some(Candidate { session, span: Span::Events(first.first, last.last()), memory })
+    let span = Span::Events(session.id.clone(), first.first, last.last());
+    Some(Candidate::of_session(session, span, memory))
 }
 
 /// Writes a pack again with only the parts that are in use. Returns `None` if that is all of them,
@@ -209,9 +268,7 @@ pub(crate) fn rewrite(
 ) -> Result<Option<SessionDraft>, PackError> {
     let mut records = file::records(content)?;
     let written = records.len();
-    records.retain(|record| {
-        place_of(source.sessions, source.streams, &record.part).is_some_and(|it| it.pack == pack)
-    });
+    records.retain(|record| source.place_of(&record.part).is_some_and(|it| it.pack == pack));
     if records.is_empty() || records.len() == written {
         return Ok(None);
     }

@@ -2,9 +2,10 @@
 //! Numbers are big-endian. The blob's digest is the checksum.
 //!
 //! A part has three lengths (u32): of its name, of its block, and of its content. The name is a
-//! `SessionPart` in CBOR. The block is the content, compressed with LZ4. The content is a CBOR
-//! array: of keys with their values, or of runs of events as a snapshot encodes them. Each part is
-//! compressed by itself, so that a read decompresses only its own, and a rewrite none.
+//! `SessionPart` in CBOR. The block is the content, compressed with LZ4. The content is CBOR: an array
+//! of keys with their values, an array of runs of events as a snapshot encodes them, or the bytes of
+//! a journal's value. Each part is compressed by itself,
+//! so that a read decompresses only its own, and a rewrite none.
 
 use std::collections::BTreeSet;
 
@@ -12,9 +13,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use quorate_types::service::{SessionPart, Span};
 use quorate_types::session::SessionId;
-use quorate_types::{Digest, cbor};
+use quorate_types::{Digest, TaskId, cbor};
 
 use crate::mentions::{digit_runs, mentions};
+use crate::shard::journals::value_checksum;
 use crate::shard::packs::{PackError, length, malformed};
 use crate::shard::sessions::{Values, values_checksum};
 use crate::shard::streams::{Runs, runs_checksum};
@@ -25,14 +27,16 @@ const VERSION: u16 = 1;
 const CONTENT_BYTES_MAX: usize = 64 << 20;
 
 pub(crate) enum PartContent {
-    State(Values),
+    State(SessionId, Values),
     Events(Runs),
+    Value(Bytes),
 }
 
 impl PartContent {
-    pub(crate) fn checksum(&self, session: &SessionId) -> u64 {
+    pub(crate) fn checksum(&self) -> u64 {
         match self {
-            Self::State(values) => values_checksum(session, values),
+            Self::State(session, values) => values_checksum(session, values),
+            Self::Value(value) => value_checksum(value),
             Self::Events(runs) => runs_checksum(runs),
         }
     }
@@ -56,7 +60,8 @@ pub(super) fn new_file() -> BytesMut {
 /// Adds a part to a file, and returns the bytes that it takes.
 pub(super) fn append(file: &mut BytesMut, part: &SessionPart, content: &PartContent) -> u32 {
     let content = match content {
-        PartContent::State(values) => cbor::encode(values),
+        PartContent::State(_session, values) => cbor::encode(values),
+        PartContent::Value(value) => cbor::encode(value),
         PartContent::Events(runs) => cbor::encode(runs),
     };
     assert!(content.len() <= CONTENT_BYTES_MAX, "no node could read {} bytes", content.len());
@@ -119,8 +124,10 @@ impl Record<'_> {
     }
 
     fn decode(&self, content: &[u8]) -> Result<PartContent, PackError> {
-        let decoded = match self.part.span {
-            Span::State(..) => cbor::decode(content, content.len()).map(PartContent::State),
+        let decoded = match &self.part.span {
+            Span::State(id, ..) => cbor::decode(content, content.len())
+                .map(|values| PartContent::State(id.clone(), values)),
+            Span::Value(..) => cbor::decode(content, content.len()).map(PartContent::Value),
             Span::Events(..) => cbor::decode(content, content.len()).map(PartContent::Events),
         };
         decoded.map_err(malformed)
@@ -133,10 +140,28 @@ pub(crate) fn read_part(
     session: &SessionId,
     checksum: u64,
 ) -> Result<PartContent, PackError> {
-    let is_wanted = |it: &Record<'_>| it.part.checksum == checksum && it.part.session == *session;
+    let is_wanted = |it: &Record<'_>| {
+        let is_own =
+            matches!(&it.part.span, Span::State(id, ..) | Span::Events(id, ..) if id == session);
+        is_own && it.part.checksum == checksum
+    };
     let record = records(file)?.into_iter().find(is_wanted);
     let record = record.ok_or_else(|| malformed("a part is missing"))?;
     record.decode(&record.decompress()?)
+}
+
+/// Decodes all values of a task's journal that a pack has. The caller must check each of them.
+pub(crate) fn read_values(file: &[u8], task: TaskId) -> Result<Values, PackError> {
+    let mut values = Values::new();
+    for record in records(file)? {
+        if let Span::Value(owner, name) = &record.part.span
+            && *owner == task
+            && let PartContent::Value(value) = record.decode(&record.decompress()?)?
+        {
+            values.push((name.clone(), value));
+        }
+    }
+    Ok(values)
 }
 
 /// The digests that the values and the events in a pack mention.
@@ -150,7 +175,8 @@ pub(crate) fn session_pack_mentions(file: &[u8]) -> Result<BTreeSet<Digest>, Pac
         }
 
         match record.decode(&content)? {
-            PartContent::State(values) => {
+            PartContent::Value(value) => found.extend(mentions(&value)),
+            PartContent::State(_session, values) => {
                 found.extend(values.iter().flat_map(|(_key, value)| mentions(value)));
             }
             PartContent::Events(runs) => {

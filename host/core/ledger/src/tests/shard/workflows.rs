@@ -3,6 +3,7 @@
 mod archive;
 mod blob_cap;
 mod cold;
+mod cold_journals;
 mod control;
 mod erasure;
 mod events;

@@ -1,8 +1,8 @@
-//! The packs that hold the state and the events of sessions on disk.
+//! The packs that hold the state and the events of sessions on disk, and the values of journals.
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::Digest;
+use crate::id::{Digest, TaskId};
 use crate::session::SessionId;
 
 /// A durable pack, and the parts that it holds. They are of one namespace, and of one kind of span.
@@ -15,23 +15,23 @@ pub struct SessionPack {
     pub parts: Vec<(SessionPart, u32)>,
 }
 
-/// Some data of one session, which moves to disk and back as a whole.
+/// Some data that moves to disk and back as a whole.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SessionPart {
-    /// The session.
-    pub session: SessionId,
     /// The data.
     pub span: Span,
     /// The checksum of the data when it was written. Data that has changed since stays in memory.
     pub checksum: u64,
 }
 
-/// A range of a session's data, which includes both ends.
+/// The data of a part. A range includes both ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Span {
-    /// The inline values of the state, from one key to another.
-    State(String, String),
-    /// The events from one offset to another, at which a turn ends.
-    Events(u64, u64),
+    /// The inline values of a session's state, from one key to another.
+    State(SessionId, String, String),
+    /// A session's events from one offset to another, at which a turn ends.
+    Events(SessionId, u64, u64),
+    /// The value of one entry of a task's journal.
+    Value(TaskId, String),
 }

@@ -35,7 +35,7 @@ impl Run {
         id
     }
 
-    fn store_session_packs(&mut self) -> Vec<ShardCommand> {
+    pub(super) fn store_session_packs(&mut self) -> Vec<ShardCommand> {
         let drafts = self.ledger.draft_session_packs(0).packs;
         self.packs.extend(drafts.iter().map(|it| (it.pack.digest, it.content.clone())));
         drafts.into_iter().map(|it| ShardCommand::AdoptSessionPack(it.pack)).collect()
@@ -47,7 +47,7 @@ impl Run {
         self.restart();
     }
 
-    fn load(&self, read: SessionRead) -> ColdRead {
+    pub(super) fn load(&self, read: SessionRead) -> ColdRead {
         let mut read = ColdRead::new(self.views(), read);
         while let Some(pack) = read.wanted() {
             assert!(self.ledger.needs_blob(&pack));
