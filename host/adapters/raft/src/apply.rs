@@ -19,7 +19,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use openraft::EntryPayload;
 use parking_lot::{Mutex, MutexGuard};
-use quorate_ledger::{Ledger, Outcome, RestoreError};
+use quorate_ledger::{Ledger, Outcome, RestoreError, Restorer};
 use quorate_types::{EventKind, Faults, GroupId, Index};
 
 pub use self::thread::ApplyThread;
@@ -199,6 +199,11 @@ impl Applier {
     /// Decodes a snapshot's ledger and verifies its digest.
     pub(crate) fn read_snapshot(&self, body: &Bytes) -> Result<Ledger, RestoreError> {
         Ledger::restore(self.empty.clone(), body)
+    }
+
+    /// Like [`Self::read_snapshot`], for a body that comes in parts.
+    pub(crate) fn restorer(&self) -> Restorer {
+        Restorer::new(self.empty.clone())
     }
 
     pub(crate) fn install(

@@ -61,10 +61,7 @@ impl<RT: AsyncRuntime, D: Disk> SnapshotStore<RT, D> {
     pub(crate) async fn latest(&self) -> io::Result<Option<Snapshot>> {
         let latest = self.snapshots.latest(self.group).await.map_err(io::Error::other)?;
         let Some((meta, body)) = latest else { return Ok(None) };
-        let last_membership =
-            record::decode_membership(&meta.membership).map_err(io::Error::other)?;
-        let meta = SnapshotMeta { last_log_id: log_id(meta.index, meta.term), last_membership };
-        Ok(Some(Snapshot { meta, snapshot: body }))
+        Ok(Some(Snapshot { meta: decode_meta(&meta)?, snapshot: body }))
     }
 
     async fn write(
@@ -147,6 +144,11 @@ pub async fn run_blocking<RT: AsyncRuntime, T: Send + 'static>(
     }
 }
 
+fn decode_meta(meta: &quorate_storage::SnapshotMeta) -> io::Result<SnapshotMeta> {
+    let last_membership = record::decode_membership(&meta.membership).map_err(io::Error::other)?;
+    Ok(SnapshotMeta { last_log_id: log_id(meta.index, meta.term), last_membership })
+}
+
 /// Injected bug: shifts the leader's timestamps by this node's own clock.
 fn restamp(entries: &mut [Entry], since: Duration) {
     for entry in entries {
@@ -179,14 +181,23 @@ impl<RT: AsyncRuntime, D: Disk> StateMachine<RT, D> {
         Self { applier, store, generation, alive: Arc::default(), origin }
     }
 
-    /// Restores the latest snapshot on disk at startup.
+    /// Restores the latest snapshot on disk at startup. Only one part of it is in memory at a time.
     pub(crate) async fn restore(&self) -> io::Result<()> {
-        let Some(snapshot) = self.store.latest().await? else { return Ok(()) };
-        let index = index_or_none(snapshot.meta.last_log_id.as_ref());
-        *self.store.newest.lock().await = index;
-        self.store.throttle.lock().set_snapshot_bytes(snapshot.snapshot.len());
-        let ledger = self.read(snapshot.snapshot).await?;
-        self.applier.install(self.generation, &snapshot.meta, ledger)
+        let latest = self.store.snapshots.open_latest(self.store.group).await;
+        let Some((meta, mut reader)) = latest.map_err(io::Error::other)? else { return Ok(()) };
+        let meta = decode_meta(&meta)?;
+        *self.store.newest.lock().await = index_or_none(meta.last_log_id.as_ref());
+        self.store.throttle.lock().set_snapshot_bytes(reader.remaining());
+
+        let restorer = Arc::new(parking_lot::Mutex::new(self.applier.restorer()));
+        while let Some(part) = reader.next_part().await.map_err(io::Error::other)? {
+            let restorer = Arc::clone(&restorer);
+            let pushed = run_blocking::<RT, _>(move || restorer.lock().push(&part)).await?;
+            pushed.map_err(io::Error::other)?;
+        }
+
+        let restorer = std::mem::replace(&mut *restorer.lock(), self.applier.restorer());
+        self.applier.install(self.generation, &meta, restorer.finish().map_err(io::Error::other)?)
     }
 
     async fn read(&self, body: Bytes) -> io::Result<Ledger> {

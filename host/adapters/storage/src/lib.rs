@@ -50,7 +50,8 @@ pub use memory_disk::{MemoryDisk, MemoryFile};
 pub use record::Record;
 pub use rejected_generations::{reject_generation, rejected_generations};
 pub use snapshots::{
-    CorruptSnapshot, SnapshotError, SnapshotFile, SnapshotMeta, SnapshotWriter, Snapshots,
+    CorruptSnapshot, SnapshotError, SnapshotFile, SnapshotMeta, SnapshotReader, SnapshotWriter,
+    Snapshots,
 };
 pub use unused_blobs::BlobAges;
 pub use upload_marks::{UploadMark, UploadMarks, UploadStamp};

@@ -21,6 +21,7 @@
 //! (u64, counted across membership and body) and the content. So each block can be verified alone,
 //! and a block from another snapshot or offset is rejected.
 
+mod reader;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
 use quorate_types::{Disk, DiskFile, GroupId, Index, Term};
 
+pub use self::reader::SnapshotReader;
 pub use self::writer::SnapshotWriter;
 use crate::atomic_file::{TemporaryFile, make_dir, open_if_exists};
 use crate::data_dir::REJOIN_HINT;
@@ -201,13 +203,28 @@ impl<D: Disk> Snapshots<D> {
         &self,
         group: GroupId,
     ) -> Result<Option<(SnapshotMeta, Bytes)>, SnapshotError> {
+        let Some((meta, reader)) = self.open_latest(group).await? else { return Ok(None) };
+        Ok(Some((meta, reader.into_body().await?)))
+    }
+
+    /// Like [`Self::latest`], for a body that is read in parts.
+    pub async fn open_latest(
+        &self,
+        group: GroupId,
+    ) -> Result<Option<(SnapshotMeta, SnapshotReader<D::File>)>, SnapshotError> {
         while let Some(name) = self.names(group).await?.pop() {
             // A file that was removed since the listing has a successor, so list again.
-            if let Some(found) = self.read(group, &name).await? {
+            if let Some(found) = self.open_file(group, &name).await? {
                 return Ok(Some(found));
             }
         }
         Ok(None)
+    }
+
+    async fn verify_latest(&self, group: GroupId) -> Result<(), SnapshotError> {
+        let Some((_meta, mut reader)) = self.open_latest(group).await? else { return Ok(()) };
+        while reader.next_part().await?.is_some() {}
+        Ok(())
     }
 
     /// Opens the store for inspection, without creating or removing anything.
@@ -221,11 +238,11 @@ impl<D: Disk> Snapshots<D> {
         let newest: BTreeMap<GroupId, Index> = files.map(|file| (file.group, file.index)).collect();
         let mut found = Vec::new();
         for (group, index) in newest {
-            match self.latest(group).await {
+            match self.verify_latest(group).await {
                 Err(error @ SnapshotError::Corrupt { .. }) => {
                     found.push(CorruptSnapshot { group, index, error })
                 }
-                other => drop(other?),
+                other => other?,
             }
         }
         Ok(found)
@@ -274,6 +291,15 @@ impl<D: Disk> Snapshots<D> {
         group: GroupId,
         name: &str,
     ) -> Result<Option<(SnapshotMeta, Bytes)>, SnapshotError> {
+        let Some((meta, reader)) = self.open_file(group, name).await? else { return Ok(None) };
+        Ok(Some((meta, reader.into_body().await?)))
+    }
+
+    async fn open_file(
+        &self,
+        group: GroupId,
+        name: &str,
+    ) -> Result<Option<(SnapshotMeta, SnapshotReader<D::File>)>, SnapshotError> {
         let path = format!("{DIR}/{name}");
         let Some(file) = open_if_exists(&self.disk, &path).await? else {
             return Ok(None);
@@ -283,8 +309,7 @@ impl<D: Disk> Snapshots<D> {
         if header.group != group || name != name_of(group, header.index, header.term) {
             return Err(corrupt(&path, 0, "the header does not match the file name"));
         }
-        let (membership, body) = read_blocks(&file, &path, &header).await?;
-        Ok(Some((SnapshotMeta { index: header.index, term: header.term, membership }, body)))
+        SnapshotReader::open(file, path, &header).await.map(Some)
     }
 
     /// The group's files, oldest first.
@@ -382,57 +407,6 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 
 fn u64_at(bytes: &[u8], at: usize) -> u64 {
     bytes[at..].first_chunk().map_or(0, |chunk| u64::from_le_bytes(*chunk))
-}
-
-struct BlockReader<'a, F> {
-    file: &'a F,
-    path: &'a str,
-    offset: usize,
-    buffered: Bytes,
-}
-
-impl<F: DiskFile> BlockReader<'_, F> {
-    async fn take(&mut self, len: usize) -> Result<Bytes, SnapshotError> {
-        if self.buffered.len() < len {
-            let offset = u64::try_from(self.offset).unwrap_or(u64::MAX);
-            let read = self.file.read_at(offset, READ_BYTES).await;
-            self.buffered = read.map_err(failed("read", self.path))?;
-        }
-        if self.buffered.len() < len {
-            return Err(corrupt(self.path, self.offset, "the file is truncated"));
-        }
-        self.offset += len;
-        Ok(self.buffered.split_to(len))
-    }
-}
-
-async fn read_blocks<F: DiskFile>(
-    file: &F,
-    path: &str,
-    header: &SnapshotHeader,
-) -> Result<(Bytes, Bytes), SnapshotError> {
-    let mut source = BlockReader { file, path, offset: HEADER_BYTES, buffered: Bytes::new() };
-    let file_bytes = file.len().await.map_err(failed("read", path))?;
-    let file_bytes = usize::try_from(file_bytes).unwrap_or(usize::MAX);
-    let mut number = 0;
-    let mut sections = [Bytes::new(), Bytes::new()];
-    for (whole, bytes) in sections.iter_mut().zip([header.membership_bytes, header.body_bytes]) {
-        // Growing a large buffer would stall the runtime. The header's lengths are untrusted.
-        let mut content = BytesMut::with_capacity(bytes.min(file_bytes));
-        while content.len() < bytes {
-            let offset = source.offset;
-            let block = source.take((bytes - content.len()).min(BLOCK_BYTES)).await?;
-            let sum = source.take(CHECKSUM_BYTES).await?;
-            if sum[..] != checksum(header.sum, number, &block).to_le_bytes() {
-                return Err(corrupt(path, offset, "block checksum mismatch"));
-            }
-            content.put_slice(&block);
-            number += 1;
-        }
-        *whole = content.freeze();
-    }
-    let [membership, body] = sections;
-    Ok((membership, body))
 }
 
 #[cfg(test)]

@@ -79,6 +79,7 @@ pub use shard::packs::{Drafts, ListedPack, PackDraft, PackError};
 pub use shard::schedules::{Schedule, check_schedule};
 pub use shard::session_packs::{SessionDraft, SessionDrafts};
 pub use shard::spec::SharedSpec;
+pub use snapshot::Restorer;
 pub use snapshot_parts::SnapshotParts;
 pub use stores::Store;
 pub use system::agents::Tag;

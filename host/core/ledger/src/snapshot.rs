@@ -2,26 +2,24 @@
 //! with record counts, followed by the records. Indexes are not stored. Restoring rebuilds them and
 //! recomputes the digest, which must match the stored one.
 
+mod restorer;
+
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use quorate_types::{Digest, GroupId, Index, Time, cbor};
+use quorate_types::{GroupId, Index, Time};
 
+pub use self::restorer::Restorer;
 use crate::clock::CivilClock;
 use crate::kv;
 use crate::ledger::Ledger;
 use crate::outcome::RestoreError;
-use crate::recent::RecentCommands;
 use crate::shard::counters::ShardCounters;
-use crate::shard::epochs::{AdoptedAgent, AdoptedPolicy, EpochCount};
 use crate::snapshot_parts::{PartsBuilder, SnapshotParts};
 use crate::system::SystemCounters;
 use crate::system::members::MemberList;
-use crate::system::records::{Agent, Node, Policy};
-use crate::system::slots::SlotHistory;
 
 /// The kind of a group's snapshot. Every snapshot has both state machines, whatever the role.
 const KIND: u16 = 1001;
@@ -157,103 +155,10 @@ impl Ledger {
     /// # Errors
     /// Fails on an unsupported format or feature level, another group, or corrupt data.
     pub fn restore(empty: Self, snapshot: &[u8]) -> Result<Self, RestoreError> {
-        let short = || RestoreError::Short(snapshot.len());
-        let (header, mut rest) = snapshot.split_first_chunk::<HEADER_BYTES>().ok_or_else(short)?;
-        let [k0, k1, v0, v1, stored @ ..] = *header;
-        let (kind, version) = (u16::from_be_bytes([k0, k1]), u16::from_be_bytes([v0, v1]));
-        if (kind, version) != (KIND, VERSION) {
-            return Err(RestoreError::Unknown { kind, version });
-        }
-        let ledger = empty.read_records(&mut rest)?;
-        if !rest.is_empty() {
-            return Err(RestoreError::Body(format!("{} bytes follow the last record", rest.len())));
-        }
-        if ledger.digest() != Digest(stored) {
-            return Err(RestoreError::Digest);
-        }
-        Ok(ledger)
+        let mut restorer = Restorer::new(empty);
+        restorer.push(snapshot)?;
+        restorer.finish()
     }
-
-    fn read_records(self, rest: &mut &[u8]) -> Result<Self, RestoreError> {
-        let head: Header = read(rest)?;
-        let mut ledger = self;
-        if head.group != ledger.group() {
-            return Err(RestoreError::Group { found: head.group, wanted: ledger.group() });
-        }
-        let (agreed, known) = (head.system.feature_level, ledger.supported_level());
-        if agreed > known {
-            return Err(RestoreError::Level { agreed, known });
-        }
-        ledger.index = head.index;
-        ledger.recent = RecentCommands::restored(head.index);
-        ledger.advance(head.time);
-        ledger.shard.store_clock(head.clock);
-        ledger.system.restore_header(head.system, head.member_list);
-        ledger.shard.restore_counters(head.shard);
-        for _node in 0..head.nodes {
-            ledger.system.restore_node(read::<Node>(rest)?);
-        }
-        for _agent in 0..head.agents {
-            ledger.system.restore_agent(read::<Agent>(rest)?);
-        }
-        for _policy in 0..head.policies {
-            ledger.system.restore_policy(read::<Policy>(rest)?);
-        }
-        for _history in 0..head.rollouts {
-            ledger.system.restore_history(read::<SlotHistory>(rest)?);
-        }
-        for _item in 0..head.items {
-            ledger.system.restore_item(read(rest)?);
-        }
-        for _queue in 0..head.paused_queues {
-            ledger.shard.restore_pause(read(rest)?);
-        }
-        for _schedule in 0..head.schedules {
-            ledger.shard.restore_schedule(read(rest)?);
-        }
-        for _record in 0..head.quota_records {
-            ledger.shard.restore_quota_record(read(rest)?);
-        }
-        for _task in 0..head.tasks {
-            if !ledger.shard.restore_stored_task(read(rest)?) {
-                return Err(RestoreError::Body("duplicate task id".to_owned()));
-            }
-        }
-        for _adopted in 0..head.adopted_agents {
-            ledger.shard.restore_agent(read::<AdoptedAgent>(rest)?);
-        }
-        for _adopted in 0..head.adopted_policies {
-            ledger.shard.restore_policy(read::<AdoptedPolicy>(rest)?);
-        }
-        for _decided in 0..head.decided {
-            ledger.shard.restore_epoch_count(read::<EpochCount>(rest)?);
-        }
-        for _record in 0..ledger.shard.kv.restore_head(head.kv) {
-            if !ledger.shard.kv.restore(read(rest)?) {
-                return Err(RestoreError::Body("inconsistent key-value record".to_owned()));
-            }
-        }
-        for _record in 0..head.workflow_records {
-            ledger.shard.restore_workflow_record(read(rest)?);
-        }
-        for _record in 0..head.session_records {
-            ledger.shard.restore_session_record(read(rest)?);
-        }
-        for _record in 0..head.stream_records {
-            ledger.shard.restore_stream_record(read(rest)?);
-        }
-        for _record in 0..head.outbox_records {
-            ledger.shard.restore_outbox_record(read(rest)?);
-        }
-        for _pack in 0..head.packs {
-            ledger.shard.restore_pack(read(rest)?);
-        }
-        Ok(ledger)
-    }
-}
-
-fn read<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, RestoreError> {
-    cbor::decode_first(rest).map_err(|error| RestoreError::Body(error.to_string()))
 }
 
 #[cfg(test)]
@@ -278,6 +183,16 @@ mod tests {
             let parts: Vec<Bytes> = parts.collect();
             assert_eq!(parts.len(), expected);
             assert!(parts.concat() == whole, "{tasks} tasks");
+
+            let restore = |snapshot: &[u8], part_bytes| {
+                let mut restorer = Restorer::new(Ledger::new(&Faults::none()));
+                snapshot.chunks(part_bytes).try_for_each(|part| restorer.push(part))?;
+                restorer.finish().map(|ledger| ledger.digest())
+            };
+            let part_bytes = if tasks == 0 { 1 } else { 40_001 };
+            assert_eq!(restore(&whole, part_bytes).ok(), Some(ledger.digest()));
+            assert!(restore(&whole[..whole.len() - 1], part_bytes).is_err());
+            assert!(restore(&[&whole[..], &[0]].concat(), part_bytes).is_err());
         }
     }
 }
