@@ -213,6 +213,8 @@ async fn page_opens_at_the_last_turns_and_sees_a_queued_message_at_once() {
         .await;
 
     let mut stream = page.events("last_turns=1&queued=true").await;
+    let turns = admin.get(SESSION).await["turns"].take();
+    assert_eq!(stream.next().await, Some(json!({ "kind": "start", "offset": turns[1]["offset"] })));
     let current = json!({ "task": running, "input": { "text": "4" } });
     assert_eq!(stream.next().await, Some(json!({ "kind": "queued", "turns": [current] })));
     stream.data("3").await;

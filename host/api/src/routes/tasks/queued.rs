@@ -1,4 +1,4 @@
-//! Tells a reader of a session's events about messages whose turns have no events yet.
+//! The notices in a session's stream: where it starts, and the messages that have no events yet.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::server::Input;
 use crate::server::sse::EventData;
 use crate::server::subscription::Subscription;
 
-/// An event of a session, or a notice, which has no offset.
+/// An event of a session, or a notice.
 #[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
 pub(crate) enum SessionEvent {
@@ -27,6 +27,8 @@ pub(crate) enum SessionEvent {
 #[serde(tag = "kind", rename_all = "lowercase")]
 #[schemars(rename = "SessionNotice")]
 pub(crate) enum Notice {
+    /// The stream starts after this offset, from which its reader can resume.
+    Start { offset: u64 },
     /// The session's unfinished turns, which replace those of any earlier notice.
     Queued { turns: Vec<QueuedTurn> },
 }
@@ -36,7 +38,8 @@ impl SessionEvent {
     pub(super) fn id(&self) -> Option<String> {
         match self {
             Self::Event(event) => Some(event.offset.to_string()),
-            Self::Notice(_) => None,
+            Self::Notice(Notice::Start { offset }) => Some(offset.to_string()),
+            Self::Notice(Notice::Queued { .. }) => None,
         }
     }
 }
@@ -47,6 +50,7 @@ impl EventData for SessionEvent {
     fn name(&self) -> &'static str {
         match self {
             Self::Event(event) => event.kind.name(),
+            Self::Notice(Notice::Start { .. }) => "start",
             Self::Notice(Notice::Queued { .. }) => "queued",
         }
     }

@@ -14,7 +14,7 @@ use quorate_types::{RequestError, TaskId};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::journal::spec_of;
-use super::queued::{QueuedTurns, SessionEvent};
+use super::queued::{Notice, QueuedTurns, SessionEvent};
 use super::sessions::named;
 use crate::server::access::ticket::TicketStream;
 use crate::server::answer::Json;
@@ -75,9 +75,13 @@ pub(crate) async fn of_session(input: &Input) -> ApiResult<Events<SessionEvent>>
     }
 
     // The request's own position wins, because a reader repeats its query when it reconnects.
-    let after = match (input.after()?, last_turns) {
-        (None, Some(count)) => start_of_last_turns(input, &session, count).await?,
-        (after, _) => after.unwrap_or(0),
+    let (after, start) = match (input.after()?, last_turns) {
+        (None, Some(count)) => {
+            let offset = start_of_last_turns(input, &session, count).await?;
+            // A reader that reconnects before the first event would otherwise get later turns.
+            (offset, Some(Ok(SessionEvent::Notice(Notice::Start { offset }))))
+        }
+        (after, _) => (after.unwrap_or(0), None),
     };
     let follower = Follower::open(input, StreamId::Session(session.clone()), None, after).await?;
     let waits = follower.closing.is_some();
@@ -88,7 +92,7 @@ pub(crate) async fn of_session(input: &Input) -> ApiResult<Events<SessionEvent>>
         let first = stream::iter([Ok(queued.next().await?)]);
         events = first.chain(if waits { queued.merge_with(events) } else { events }).boxed();
     }
-    Ok(sse(until_error(events).map_ok(|event| (event.id(), event))))
+    Ok(sse(until_error(stream::iter(start).chain(events)).map_ok(|event| (event.id(), event))))
 }
 
 /// The offset after which the events of the last `count` ended turns follow.
