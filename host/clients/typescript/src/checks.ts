@@ -58,6 +58,12 @@ export function duration(name: string, value: unknown): number | undefined {
   throw invalid(name, "a finite number of milliseconds that is not negative", value);
 }
 
+/** An optional number of items. */
+export function checkCount(name: string, value: unknown): void {
+  if (value === undefined || (Number.isSafeInteger(value) && (value as number) >= 0)) return;
+  throw invalid(name, "a whole number that is not negative", value);
+}
+
 /** A point in time for the API. A number is refused, because it could also be a duration. */
 export function instant(name: string, value: unknown): string | undefined {
   if (value === undefined || value === null) return undefined;

@@ -136,6 +136,12 @@ export interface SessionSettings {
   eventRetentionMs?: number;
 }
 
+/** Selects the end of a list in a session's state. */
+export interface LastOptions {
+  /** The most items to return. */
+  last: number;
+}
+
 /** The options of the turn that `job.send` starts. The send's name takes the place of a key. */
 export type SendOptions = Omit<SubmitOptions, "key">;
 

@@ -36,6 +36,7 @@ import "./local/copies.js";
 import "./local/sessions.js";
 import "./local/session-state.js";
 import "./local/session-saves.js";
+import "./local/session-lists.js";
 import "./local/session-stops.js";
 import "./local/events.js";
 import "./local/blob-outages.js";

@@ -33,6 +33,7 @@ worker.task("workflow", async (job) => {
   return (await job.waitForSignal(name)).text;
 });
 declare const receipt: Schema<{ at: Date }>;
+declare const receipts: Schema<{ at: Date }[]>;
 worker.task(
   "typed",
   async (job) => {
@@ -59,6 +60,11 @@ worker.session(
     // @ts-expect-error A key without a fallback may be missing.
     (await job.state.get<string>("draft")).trim();
     job.state.set("count", count + 1);
+    job.state.append("history", message);
+    (await job.state.get<string[]>("history", [], { last: 2 })).at(0)?.trim();
+    (await job.state.get("history", null, { last: 2, schema: receipts }))?.at(0)?.at.getTime();
+    // @ts-expect-error A list without a fallback may be missing.
+    (await job.state.get("history", undefined, { last: 2 })).at(0);
     job.emit(last?.at.getTime() ?? message.at.getTime());
     await job.send("remind", "chat", job.session, message, { delayMs: 1 });
   },
@@ -82,6 +88,7 @@ worker.task("stateless", (job) => job.emit(job.state));
 const chat = client.session("chat", "a", { idleExpiryMs: 1 });
 await chat.signal("approve", true, { turn: await chat.send({ at: 0 }, { key: "k" }) });
 for await (const event of chat.events({ after: await chat.state("seen", 0) })) event.drops(1);
+(await chat.state<string[]>("history", [], { last: 2 })).at(0)?.trim();
 (await chat.stop({ turn: "t1" }))?.trim();
 for await (const { status } of client.sessions({ search: "a" })) status?.trim();
 for await (const { run } of client.tasks({ paused: true })) run?.failing?.tries.toFixed();

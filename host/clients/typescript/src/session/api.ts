@@ -1,6 +1,6 @@
 /** The methods of a job for events and sessions. */
 
-import type { SendOptions } from "../options.js";
+import type { LastOptions, SendOptions } from "../options.js";
 import type { Schema } from "../schema.js";
 import type { TaskJob } from "../workflow/api.js";
 
@@ -48,8 +48,23 @@ export interface SessionState {
   delete(key: string): void;
 }
 
+/** The forms of `get` for the end of a list. A `schema` gets the array of those items. */
+interface GetLast {
+  <T, F = T>(key: string, fallback: F, options: LastOptions & { schema: Schema<T> }): Promise<T | F>;
+  <T = unknown[]>(key: string, fallback: undefined, options: LastOptions): Promise<T | undefined>;
+  <T>(key: string, fallback: T, options: LastOptions): Promise<T>;
+}
+
 /** The state as a worker passes it to a handler. */
 export interface SavableState extends SessionState {
+  /** With `last`, returns at most that many items from the end of a list, and fetches only those. */
+  get: SessionState["get"] & GetLast;
+  /**
+   * Adds an item to a list, and writes only that item. A key without a value becomes a list, and any
+   * other value fails the turn. Like `set`, it encodes the item at once, and may not be called in a
+   * step. Requires feature level 27.
+   */
+  append(key: string, item: unknown): void;
   /**
    * Commits the changes so far, so that they stay even if the turn fails or is stopped. Never throws
    * `CancelledError`, and may not be called in a step. Requires feature level 27.

@@ -1,10 +1,10 @@
 /** A client's handle of a session. */
 
-import { checkSession, duration, invalid, noOtherOptions } from "../checks.js";
+import { checkCount, checkSession, duration, invalid, noOtherOptions } from "../checks.js";
 import type { Client } from "../client.js";
 import { readEvents, type TaskEvent } from "../events/reader.js";
 import { parse } from "../json.js";
-import type { EventsOptions, SessionSettings, SubmitOptions } from "../options.js";
+import type { EventsOptions, LastOptions, SessionSettings, SubmitOptions } from "../options.js";
 import { unlessMissing } from "../problems.js";
 import type { SessionInfo } from "../records.js";
 import type { Shape } from "../shape.js";
@@ -80,15 +80,32 @@ export class Session {
     return stopped.turn;
   }
 
-  /** Reads all values, or one. This needs no worker, and a missing session has an empty state. */
+  /**
+   * Reads all values, one value, or the `last` items of a list. This needs no worker, and a missing
+   * session has an empty state.
+   */
   state(): Promise<Record<string, unknown>>;
   state<T = unknown>(key: string): Promise<T | undefined>;
-  state<T>(key: string, fallback: T): Promise<T>;
-  async state(key?: string, fallback?: unknown): Promise<unknown> {
-    if (key !== undefined && typeof key !== "string") throw invalid("key", "a string", key);
+  state<T = unknown[]>(
+    key: string,
+    fallback: undefined,
+    options: LastOptions,
+  ): Promise<T | undefined>;
+  state<T>(key: string, fallback: T, options?: LastOptions): Promise<T>;
+  async state(
+    key?: string,
+    fallback?: unknown,
+    options: Partial<LastOptions> = {},
+  ): Promise<unknown> {
+    if (typeof options !== "object") throw invalid("options", "an object", options);
+    const { last, ...others } = options;
+    noOtherOptions("state", others);
+    checkCount("last", last);
+    const needsKey = key !== undefined || last !== undefined;
+    if (needsKey && typeof key !== "string") throw invalid("key", "a string", key);
 
     const { http } = this.#client;
-    const stored = await readState(http, this.#path, http.scope({ key })).catch(unlessMissing);
+    const stored = await readState(http, this.#path, http.scope({ key, last })).catch(unlessMissing);
     const values = new Map<string, unknown>();
     for (const [name, value] of stored ?? []) {
       values.set(name, parse(await this.#client.load(value)));

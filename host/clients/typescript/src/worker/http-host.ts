@@ -9,7 +9,7 @@ import type { Stored } from "../values.js";
 import { readJournal } from "../workflow-requests.js";
 import { BlobUnavailable } from "../workflow/deferrals.js";
 import type { EventBatch, HeldLease, Host, JournalPage, JournalWrite } from "../workflow/host.js";
-import type { Published, StoreOptions, Written } from "../workflow/host.js";
+import type { Published, StateQuery, StoreOptions, Written } from "../workflow/host.js";
 import { CancelPoller } from "./cancel-poller.js";
 import type { LiveReports } from "./live-reports.js";
 import { RENEWED, timeForEvents } from "./protocol.js";
@@ -44,16 +44,17 @@ export class HttpHost implements Host {
 
   readState(
     { task, token, turn, isCheck }: HeldLease,
-    key: string | undefined,
+    query: StateQuery,
     signal: AbortSignal,
   ): Promise<Map<string, Stored>> {
     const { http } = this.client;
 
     // A checked replay has no lease, but its turn is the session's current one.
     if (isCheck && turn) {
-      return readState(http, sessionPath(turn.capability, turn.session), http.scope({ key }), signal);
+      const path = sessionPath(turn.capability, turn.session);
+      return readState(http, path, http.scope({ ...query }), signal);
     }
-    return readState(http, `/v1/tasks/${task}`, { token, key }, signal);
+    return readState(http, `/v1/tasks/${task}`, { token, ...query }, signal);
   }
 
   publishEvents(lease: HeldLease, batch: EventBatch, signal: AbortSignal): Promise<Published> {

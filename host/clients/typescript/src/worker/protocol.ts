@@ -8,7 +8,7 @@ import type { Turn } from "../workflow/host.js";
 // The rate at which even a busy node takes events.
 const EVENTS_PER_SECOND = 2_000;
 
-/** The feature level of pauses, versions, saves and Stop. */
+/** The feature level of pauses, versions, saves, appends and Stop. */
 export const LEVEL_PAUSES = 27;
 
 export interface Agent {

@@ -19,12 +19,8 @@ export interface Host {
   readJournal(lease: HeldLease, after: number, signal: AbortSignal): Promise<JournalPage>;
   /** Commits a write. Throws the kind `busy` or `full` if the cluster has no space. */
   writeJournal(lease: HeldLease, write: JournalWrite, signal: AbortSignal): Promise<Written>;
-  /** Reads the committed state of the turn's session: one key, or without `key` all. */
-  readState(
-    lease: HeldLease,
-    key: string | undefined,
-    signal: AbortSignal,
-  ): Promise<Map<string, Stored>>;
+  /** Reads the committed state of the turn's session. */
+  readState(lease: HeldLease, query: StateQuery, signal: AbortSignal): Promise<Map<string, Stored>>;
   /** Shows events to readers before a write stores them. An empty batch only gets the response. */
   publishEvents(lease: HeldLease, batch: EventBatch, signal: AbortSignal): Promise<Published>;
   /** Returns the form in which a write carries a value, which is a blob if the value is large. */
@@ -57,7 +53,7 @@ export interface HeldLease {
   runTimeoutMs?: number;
   isStrict?: boolean;
   stepRetries?: number;
-  /** Whether the cluster supports pauses, versions, saves and Stop. */
+  /** Whether the cluster supports pauses, versions, saves, appends and Stop. */
   hasLevel27?: boolean;
   /** Whether the handler has `onFailure: "pause"`, and the cluster supports that. */
   pauses?: boolean;
@@ -73,6 +69,20 @@ export interface Turn {
   session: string;
   /** The whole state, if the lease came with it. */
   state?: Record<string, Stored>;
+}
+
+/** Selects all values, one `key`, or the `last` items of that key's list. */
+export interface StateQuery {
+  key?: string;
+  last?: number;
+}
+
+/** A turn's changes, as a save or a completion carries them. */
+export interface StateWrite {
+  /** `null` deletes its key. */
+  state: Record<string, Stored | null>;
+  /** For each list, a JSON array of all items that the turn has added to it. */
+  append?: Record<string, Stored>;
 }
 
 export interface JournalPage {
@@ -125,7 +135,6 @@ export interface StoreOptions {
 }
 
 /** The changes that commit with a result. */
-export interface Effects {
-  state?: Record<string, Stored | null>;
+export interface Effects extends Partial<StateWrite> {
   events?: object[];
 }

@@ -41,7 +41,7 @@ export class Saves {
   }
 
   async #write(state: TurnState, rank: Rank, changes: Changes): Promise<void> {
-    for (const [key, data] of changes) this.#unwritten.set(key, data);
+    for (const [key, change] of changes) this.#unwritten.set(key, change);
 
     if (this.needsJournal) await this.journal.load();
     this.#marker ??= highestRank(this.journal.entries.keys());
@@ -49,8 +49,8 @@ export class Saves {
 
     await this.emitter.numbered();
     const eventBytes = sizeOf(this.emitter.outside());
-    const encoded = await state.encode(this.#unwritten, eventBytes, true);
-    const save: Addition = { name: SAVE + rank.join("/"), kind: "step", fields: { state: encoded } };
+    const fields = await state.encode(this.#unwritten, eventBytes, true);
+    const save: Addition = { name: SAVE + rank.join("/"), kind: "step", fields };
     await this.journal.record(save);
 
     const cause = save.refusal;

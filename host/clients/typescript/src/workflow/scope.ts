@@ -2,6 +2,7 @@
 
 import { setMaxListeners } from "node:events";
 
+import { checkCount } from "../checks.js";
 import { QuorateError } from "../errors.js";
 import { Emitter } from "../events/emitter.js";
 import { encodeEvent, sizeOf } from "../events/publisher.js";
@@ -9,7 +10,7 @@ import type { RunningJob } from "../job.js";
 import { inputError, libraryError, makeFinal, originOf } from "../permanence.js";
 import { checkSchema, type Schema, validated } from "../schema.js";
 import type { EmittingJob } from "../session/api.js";
-import { type Loaded, TurnState } from "../session/state.js";
+import { type Loaded, type ReadOptions, TurnState } from "../session/state.js";
 import { BlobUnavailable, NoSpace } from "./deferrals.js";
 import type { Engine } from "./engine.js";
 import { RETRY } from "./history.js";
@@ -111,8 +112,8 @@ export class Scope {
     if (this.#emitter?.hasBacklog) await this.#started().storeBacklog();
 
     const events = this.#emitter?.outside() ?? [];
-    const state = await this.#state?.encodeChanges(sizeOf(events), this.isReplayable);
-    return events.length > 0 ? { state, events: events.map(encodeEvent) } : state && { state };
+    const changes = await this.#state?.encodeChanges(sizeOf(events), this.isReplayable);
+    return events.length > 0 ? { ...changes, events: events.map(encodeEvent) } : changes;
   }
 
   #emit(value: unknown): void {
@@ -147,24 +148,33 @@ export class Scope {
       );
     };
     return {
-      get: (key: string, fallback?: unknown, options?: { schema?: Schema }) => {
-        if (options) requireSchema(options.schema);
-        return this.#read(state.get(key, fallback, options?.schema));
+      get: (key: string, fallback?: unknown, options?: ReadOptions) => {
+        if (options) checkReadOptions(options);
+        return this.#read(state.get(key, fallback, options ?? {}));
       },
       keys: () => this.#read(state.keys()),
       set: (key: string, value: unknown) => changing().set(key, value),
+      append: (key: string, item: unknown) => {
+        this.#requireLevel27("append");
+        changing().append(key, item);
+      },
       delete: (key: string) => changing().delete(key),
       save: async () => this.#save(changing()),
     };
   }
 
-  async #save(state: TurnState): Promise<void> {
+  #requireLevel27(method: string): void {
     const { isCheck, hasLevel27 } = this.#held();
-    if (isCheck) return this.#reads.inOrder(Promise.resolve());
-    if (!hasLevel27) {
-      const message = "`job.state.save` needs feature level 27; upgrade the cluster";
-      throw new QuorateError(message, "unsupported", 501);
-    }
+    // A checked replay has no lease that tells the level, and writes nothing.
+    if (hasLevel27 || isCheck) return;
+
+    const message = `\`job.state.${method}\` needs feature level 27; upgrade the cluster`;
+    throw new QuorateError(message, "unsupported", 501);
+  }
+
+  async #save(state: TurnState): Promise<void> {
+    this.#requireLevel27("save");
+    if (this.#held().isCheck) return this.#reads.inOrder(Promise.resolve());
 
     const run = this.#started();
     const isOver = () => this.#isClosed || run.isCutShort;
@@ -248,9 +258,19 @@ export class Scope {
   }
 }
 
+function checkReadOptions(options: ReadOptions): void {
+  const { schema, last } = options;
+  checkPermanently(() => checkCount("last", last));
+  if (schema !== undefined || !Object.hasOwn(options, "last")) requireSchema(schema);
+}
+
 function requireSchema(schema: unknown): void {
+  checkPermanently(() => checkSchema("schema", schema));
+}
+
+function checkPermanently(check: () => void): void {
   try {
-    checkSchema("schema", schema);
+    check();
   } catch (error) {
     // The next attempt would repeat the bad argument.
     throw libraryError((error as Error).message);

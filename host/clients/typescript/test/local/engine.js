@@ -42,7 +42,7 @@ class MemoryHost {
     return { ...(await this.readJournal(lease, after)), suspended: suspend !== undefined };
   }
 
-  async readState(lease, key) {
+  async readState(lease, { key }) {
     await this.checkLease(lease);
     return new Map([...this.state].filter(([name]) => key === undefined || name === key));
   }
@@ -78,7 +78,7 @@ class MemoryHost {
 }
 
 /** Runs one attempt on a new engine, so that only the host carries anything over. */
-async function attempt(host, number, handler) {
+async function attempt(host, number, handler, { hasLevel27 = true } = {}) {
   const job = new AbortController();
   const lease = {
     task: "t1",
@@ -86,7 +86,7 @@ async function attempt(host, number, handler) {
     attempt: number,
     trace: "0",
     turn: { capability: "shop", session: "ada" },
-    hasLevel27: true,
+    hasLevel27,
     lose: (reason) => job.abort(reason),
   };
   host.token = lease.token;
@@ -104,6 +104,16 @@ async function attempt(host, number, handler) {
 }
 
 const valuesOf = (events) => events.map(({ data }) => JSON.parse(data));
+
+test("below feature level 27, an append fails and sends nothing", async () => {
+  async function handler({ state }) {
+    const message = /`job.state.append` needs feature level 27/;
+    assert.throws(() => state.append("log", 1), { kind: "unsupported", message });
+    state.set("count", 1);
+  }
+  const { effects } = await attempt(new MemoryHost(), 1, handler, { hasLevel27: false });
+  assert.deepEqual(effects, { state: { count: { base64: btoa("1") } } });
+});
 
 test("a workflow suspends and replays on a host in memory", { timeout: 60_000 }, async () => {
   const host = new MemoryHost();
