@@ -154,6 +154,20 @@ export interface EventsOptions {
   signal?: AbortSignal;
 }
 
+export interface SessionEventsOptions extends EventsOptions {
+  /** Starts with this many ended turns, up to 40. `after` overrides it. Requires feature level 27. */
+  lastTurns?: number;
+}
+
+export interface TicketOptions {
+  /** The ticket's life, in milliseconds or like `"15m"`: an hour by default, and a day at most. */
+  ttl?: number | string;
+  /** The requests that the holder may make. The default is `["events"]`. */
+  allow?: readonly ("events" | "send" | "stop")[];
+  /** The names of the signals that the holder may send, up to 16. */
+  signals?: readonly string[];
+}
+
 export interface GraphTask extends Omit<SubmitOptions, "key"> {
   capability: string | readonly string[];
   /** A task with no input and exactly one dependency gets that task's result. */

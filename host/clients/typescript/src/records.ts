@@ -94,6 +94,14 @@ export interface SessionInfo {
   turns?: { task: string; state: TaskState; at: number; error?: string }[];
 }
 
+/** A credential with which a browser can use one session. */
+export interface SessionTicket {
+  /** The secret, which its holder sends as a bearer token. */
+  token: string;
+  /** The time at which the ticket ends, in microseconds since 1970. */
+  expires: number;
+}
+
 /** A queue's backlog. */
 export interface Queue {
   name: string;

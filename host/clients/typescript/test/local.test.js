@@ -38,6 +38,7 @@ import "./local/session-state.js";
 import "./local/session-saves.js";
 import "./local/session-lists.js";
 import "./local/session-stops.js";
+import "./local/session-tickets.js";
 import "./local/events.js";
 import "./local/blob-outages.js";
 import "./local/credentials.js";

@@ -89,6 +89,12 @@ const chat = client.session("chat", "a", { idleExpiryMs: 1 });
 await chat.signal("approve", true, { turn: await chat.send({ at: 0 }, { key: "k" }) });
 for await (const event of chat.events({ after: await chat.state("seen", 0) })) event.drops(1);
 (await chat.state<string[]>("history", [], { last: 2 })).at(0)?.trim();
+for await (const event of chat.events({ lastTurns: 5 })) event.drops(1);
+(await chat.ticket({ ttl: "1h", allow: ["events", "send"], signals: ["approve"] })).token.trim();
+// @ts-expect-error A ticket cannot read the state.
+await chat.ticket({ allow: ["state"] });
+// @ts-expect-error Only a session has turns.
+client.events("t1", { lastTurns: 1 });
 (await chat.stop({ turn: "t1" }))?.trim();
 for await (const { status } of client.sessions({ search: "a" })) status?.trim();
 for await (const { run } of client.tasks({ paused: true })) run?.failing?.tries.toFixed();

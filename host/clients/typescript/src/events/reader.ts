@@ -1,7 +1,7 @@
 /** Reads the events of a task or a session. */
 
-import { invalid, noOtherOptions } from "../checks.js";
-import type { EventsOptions } from "../options.js";
+import { checkCount, invalid, noOtherOptions } from "../checks.js";
+import type { SessionEventsOptions } from "../options.js";
 import type { Shape } from "../shape.js";
 import type { Query, Transport } from "../transport.js";
 import { fromInline, type Inline, Payload, type TaskState } from "../values.js";
@@ -57,13 +57,18 @@ export async function* readEvents(
   http: Transport,
   owner: "task" | "session",
   path: string,
-  options: EventsOptions,
+  options: SessionEventsOptions,
 ): AsyncGenerator<TaskEvent, void> {
-  const { after = 0, follow = true, signal, ...others } = options;
+  const { lastTurns, ...common } = options;
+  const { after = 0, follow = true, signal, ...others } = owner === "session" ? common : options;
   noOtherOptions("events", others);
   if (!Number.isSafeInteger(after) || after < 0) throw invalid("after", "an offset or 0", after);
+  checkCount("lastTurns", lastTurns);
 
-  const query: Query = { ...(owner === "session" && http.scope()), after, follow };
+  // Any offset overrides `last_turns`, even 0. So a reconnect resumes after the latest event.
+  const startsAtTurn = lastTurns !== undefined && options.after === undefined;
+  const start = startsAtTurn ? { last_turns: lastTurns } : { after };
+  const query: Query = { ...(owner === "session" && http.scope()), ...start, follow };
   const settings = { shapes: SHAPES, signal, patient: follow, isFinite: !follow };
   try {
     for await (const { name, id, data } of http.events(`${path}/events`, query, settings)) {

@@ -4,9 +4,10 @@ import { checkCount, checkSession, duration, invalid, noOtherOptions } from "../
 import type { Client } from "../client.js";
 import { readEvents, type TaskEvent } from "../events/reader.js";
 import { parse } from "../json.js";
-import type { EventsOptions, LastOptions, SessionSettings, SubmitOptions } from "../options.js";
+import type { LastOptions, SessionEventsOptions, SessionSettings } from "../options.js";
+import type { SubmitOptions, TicketOptions } from "../options.js";
 import { unlessMissing } from "../problems.js";
-import type { SessionInfo } from "../records.js";
+import type { SessionInfo, SessionTicket } from "../records.js";
 import type { Shape } from "../shape.js";
 import { checkSubmitOptions } from "../submit.js";
 import type { Query, Request } from "../transport.js";
@@ -18,6 +19,7 @@ const SIGNAL_WAIT_MS = 2_000;
 
 /** @internal */
 export const SESSION: Shape = { capability: "string", name: "string" };
+const TICKET: Shape = { token: "string", expires: "number" };
 
 /** A name, some state and an ordered line of turns. A session exists from its first message. */
 export class Session {
@@ -81,6 +83,22 @@ export class Session {
   }
 
   /**
+   * Gets a ticket, with which a browser can use this session alone. It costs no commit, and ends with
+   * this client's token at the latest. Requires feature level 27.
+   */
+  async ticket(options: TicketOptions = {}): Promise<SessionTicket> {
+    if (typeof options !== "object") throw invalid("options", "an object", options);
+    const { ttl, allow = ["events"], signals = [], ...others } = options;
+    noOtherOptions("ticket", others);
+    for (const [name, value] of Object.entries({ allow, signals })) {
+      if (!Array.isArray(value)) throw invalid(name, "an array of strings", value);
+    }
+
+    const request = { ...this.#request("POST", "/tickets"), shape: TICKET };
+    return this.#client.http.json(request, { ttl_ms: duration("ttl", ttl), allow, signals });
+  }
+
+  /**
    * Reads all values, one value, or the `last` items of a list. This needs no worker, and a missing
    * session has an empty state.
    */
@@ -116,7 +134,7 @@ export class Session {
   }
 
   /** Like `client.events`, but for all turns, so it goes on after an `end`. */
-  events(options: EventsOptions = {}): AsyncGenerator<TaskEvent, void> {
+  events(options: SessionEventsOptions = {}): AsyncGenerator<TaskEvent, void> {
     return readEvents(this.#client.http, "session", this.#path, options);
   }
 
