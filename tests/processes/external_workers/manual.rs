@@ -101,16 +101,14 @@ async fn rust_order_ships_and_waits_for_approval() {
 async fn rust_chat_streams_and_remembers() {
     from_page! { RUST_SESSIONS:
         async fn chat(job: Job, message: String) -> Result<String, JobError> {
-            let mut history: Vec<String> = job.state().get("history").await?.unwrap_or_default();
-
             let reply = job.step("model", || async {
                 let reply = message.to_uppercase();
                 reply.split_inclusive(' ').try_for_each(|word| job.emit(word))?;
                 Ok(reply)
             }).await?;
 
-            history.extend([message, reply.clone()]);
-            job.state().set("history", &history)?;
+            job.state().append("history", &message)?;
+            job.state().append("history", &reply)?;
             Ok(reply)
         }
     }
