@@ -1,7 +1,7 @@
 // What a page needs to open a session: a ticket, and the events of the last turns.
 import assert from "node:assert/strict";
 
-import { all, cluster, next, patient, range, scenario, turns, waiting } from "./support.js";
+import { all, buffered, cluster, next, patient, range, scenario, turns, waiting } from "./support.js";
 
 const invalid = { kind: "invalid" };
 const echo = turns((job, message) => job.emit(message));
@@ -81,4 +81,26 @@ scenario("such a stream resumes after its latest event", async ({ client, serve,
     events.push(event);
   }
   assert.deepEqual(valuesOf(events), [1, 2, 3]);
+});
+
+scenario("it misses no turn if it breaks before any event", async ({ client, serve, proxy }) => {
+  serve({ chat: echo });
+  const session = client.session("chat", "a");
+
+  // The first connection gets the start of the empty stream, and ends once three turns have.
+  async function breakEarly({ method, url, headers }, response) {
+    const answer = await buffered({ method, headers, url: url.replace("true", "false") });
+    for (const number of range(3)) await client.result(await session.send(number), patient);
+    answer.send(response);
+    return true;
+  }
+  let connections = 0;
+  const relay = await proxy(
+    (request, response) =>
+      request.url.includes("/events") && connections++ === 0 && breakEarly(request, response),
+  );
+
+  const reader = relay.client.session("chat", "a").events({ lastTurns: 1 });
+  assert.equal((await next(reader)).json(), 0);
+  await reader.return();
 });
