@@ -25,7 +25,7 @@ from ._quotas import Quota, QuotaUsage, Stored
 from ._replay_check import ReplayProblem
 from ._retry_later import RetryLater
 from ._schedules import Schedule
-from ._sessions import AsyncSession, SessionInfo, SessionTurn
+from ._sessions import AsyncSession, SessionInfo, SessionTicket, SessionTurn
 from ._streams import AsyncStream, Stream
 from ._swarms import Swarm, SwarmLeader, SwarmMember
 from ._tasks import Explanation, OutputChunk, Progress, Retried
@@ -94,6 +94,7 @@ __all__ = [
     "Session",
     "SessionInfo",
     "SessionState",
+    "SessionTicket",
     "SessionTurn",
     "StepFailed",
     "Stored",

@@ -103,14 +103,18 @@ class Session:
     send = _in_session(AsyncSession.send)
     signal = _in_session(AsyncSession.signal)
     stop = _in_session(AsyncSession.stop)
+    ticket = _in_session(AsyncSession.ticket)
     state = _in_session(AsyncSession.state)
     info = _in_session(AsyncSession.info)
     configure = _in_session(AsyncSession.configure)
     delete = _in_session(AsyncSession.delete)
 
-    def events(self, *, after: int = 0, follow: bool = True) -> Generator[Event, None, None]:
+    def events(
+        self, *, after: int = 0, follow: bool = True, last_turns: int | None = None
+    ) -> Generator[Event, None, None]:
         """Iterates over the events of all turns, as `AsyncSession.events` does."""
-        return self._client._iterate(self._session.events(after=after, follow=follow))
+        events = self._session.events(after=after, follow=follow, last_turns=last_turns)
+        return self._client._iterate(events)
 
 
 class Client:

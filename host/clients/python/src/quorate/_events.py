@@ -7,9 +7,11 @@ from typing import Any, Self
 
 from ._durations import invalid
 from ._transport import Transport
-from ._values import Payload, from_inline, shaped
+from ._values import Payload, from_inline, is_count, shaped
 
 _KINDS = ("data", "drop", "end")
+# The API's limit on `last_turns`.
+_LAST_TURNS_MAX = 40
 
 
 @dataclass(frozen=True)
@@ -51,13 +53,22 @@ class Event(Payload):
 
 
 async def read_events(
-    http: Transport, path: str, scope: dict[str, Any], after: int, follow: bool
+    http: Transport,
+    path: str,
+    scope: dict[str, Any],
+    after: int,
+    follow: bool,
+    last_turns: int | None = None,
 ) -> AsyncGenerator[Event, None]:
     """Like a watch, a reader that follows outlasts any outage once it has begun."""
     if not isinstance(after, int) or after < 0:
         raise invalid("after", "an event's offset, or 0", after)
+    if not (last_turns is None or (is_count(last_turns) and last_turns <= _LAST_TURNS_MAX)):
+        raise invalid("last_turns", f"an integer from 0 to {_LAST_TURNS_MAX}", last_turns)
 
-    query = scope | {"after": after, "follow": bool(follow)}
+    # At the node, any offset overrides `last_turns`: also 0, and the one of a reconnect.
+    start = {"after": after} if after or last_turns is None else {"last_turns": last_turns}
+    query = scope | start | {"follow": bool(follow)}
     has_begun = False
 
     def parse(name: str, _: str, data: Any) -> Event | None:

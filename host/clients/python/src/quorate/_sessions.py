@@ -2,7 +2,7 @@
 
 import json
 import time
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterable
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from functools import partial
@@ -91,6 +91,19 @@ class SessionInfo:
         return status
 
 
+@dataclass(frozen=True)
+class SessionTicket:
+    """Lets a browser use one session until `expires`. It sends `token` as a bearer token."""
+
+    token: str = field(repr=False)
+    expires: datetime
+
+    @classmethod
+    def _parse(cls, record: Any) -> Self:
+        shaped(record, token=str, expires=int)
+        return cls(record["token"], from_microseconds(record["expires"]))
+
+
 class AsyncSession:
     """A name, some state, and an ordered line of turns. Get one from `AsyncClient.session`."""
 
@@ -152,6 +165,28 @@ class AsyncSession:
             once=True,
         )
 
+    async def ticket(
+        self,
+        *,
+        ttl: Duration = "1h",
+        allow: Iterable[str] = ("events",),
+        signals: Iterable[str] = (),
+    ) -> SessionTicket:
+        """Returns a ticket, with which a browser can use this session and nothing else.
+
+        `allow` has any of `events`, `send` and `stop`, and `signals` names the signals that the
+        holder may send. The ticket ends after `ttl`, which is a day at most, or with this client's
+        token. It needs feature level 27.
+        """
+        body = without_none(
+            ttl_ms=milliseconds("ttl", ttl),
+            allow=_names("allow", allow),
+            signals=_names("signals", signals),
+        )
+        path = f"{self._path}/tickets"
+        scope = self._client._scope()
+        return await self._http.json("POST", path, SessionTicket._parse, body, query=scope)
+
     async def state(
         self, key: str | None = None, default: object = None, *, returns: object = None
     ) -> Any:
@@ -173,13 +208,19 @@ class AsyncSession:
                 raise QuorateError(detail, "invalid") from None
         return values if key is None else values.get(key, default)
 
-    def events(self, *, after: int = 0, follow: bool = True) -> AsyncGenerator[Event, None]:
+    def events(
+        self, *, after: int = 0, follow: bool = True, last_turns: int | None = None
+    ) -> AsyncGenerator[Event, None]:
         """Iterates over the events of all turns, and resumes at any node.
 
         `after=0` starts at the oldest event that is kept. Without `follow`, the iteration ends at
         the latest event. An offset that has expired raises an error of the kind `compacted`.
+
+        `last_turns` starts with that many ended turns, up to 40, unless `after` has an offset.
+        It has no effect below feature level 27.
         """
-        return read_events(self._http, f"{self._path}/events", self._client._scope(), after, follow)
+        path = f"{self._path}/events"
+        return read_events(self._http, path, self._client._scope(), after, follow, last_turns)
 
     async def info(self) -> SessionInfo:
         """Reads the session. Raises `NotFoundError` before its first message."""
@@ -260,6 +301,15 @@ class Sessions(Submissions):
             raise invalid("search", "a string", search)
         query: dict[str, Any] = {"capability": capability, "search": search or None}
         return self._pages("/v1/sessions", "sessions", SessionInfo.parse, **query)
+
+
+def _names(option: str, names: object) -> list[str]:
+    # A string is iterable too, and would name each of its characters.
+    if isinstance(names, Iterable) and not isinstance(names, str):
+        listed = list(names)
+        if all(isinstance(name, str) for name in listed):
+            return listed
+    raise invalid(option, "a list of strings", names)
 
 
 def _stopped_turn(answer: Any) -> str | None:

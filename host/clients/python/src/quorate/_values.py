@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Self, TypeVar
+from typing import Any, Self, TypeGuard, TypeVar
 
 from ._durations import from_microseconds
 from ._json_form import Opaque, json_form
@@ -101,6 +101,10 @@ def from_inline(payload: dict[str, str]) -> bytes:
 
 def from_json(parse: Callable[[Any], T]) -> Callable[[bytes], T]:
     return lambda body: parse(json.loads(body))
+
+
+def is_count(value: object) -> TypeGuard[int]:
+    return isinstance(value, int) and not isinstance(value, bool) and 0 <= value < 2**64
 
 
 def without_none(**fields: Any) -> dict[str, Any]:
