@@ -1,7 +1,7 @@
 """The state and events that commit with a task's result."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -18,37 +18,61 @@ _UPLOADS_MAX = 8
 
 
 @dataclass(frozen=True)
-class Effects:
-    """In `state`, `None` deletes its key."""
+class Append:
+    """A JSON array of all items that a turn has added to a stored list."""
 
-    state: dict[str, bytes | None]
+    items: bytes
+
+
+# All that a turn has done to each key. `None` deletes its key.
+Changes = dict[str, bytes | Append | None]
+
+
+@dataclass(frozen=True)
+class Effects:
+    state: Changes
     events: list[Json]
 
     async def encode(self, put_blob: Callable[[bytes], Awaitable[str]]) -> Json:
         """Returns the completion's fields, after storing the largest values as blobs."""
-        return {"state": await self.encode_state(put_blob), "events": self.events}
+        return await self.encode_changes(put_blob) | {"events": self.events}
 
-    async def encode_state(self, put_blob: Callable[[bytes], Awaitable[str]]) -> Json:
-        state: Json = {}
-        large: dict[str, bytes] = {}
-        space = _INLINE_BYTES_MAX
-        for key, data in sorted(self.state.items(), key=lambda item: len(item[1] or b"")):
-            if data is None:
-                state[key] = None
-            elif len(data) <= min(space, _VALUE_BYTES_MAX):
-                state[key] = to_inline(data)
-                space -= len(data)
-            else:
-                large[key] = data
+    async def encode_changes(self, put_blob: Callable[[bytes], Awaitable[str]]) -> Json:
+        """Returns the fields `state` and `append`, which a save has too."""
+        lists = {key: it.items for key, it in self.state.items() if isinstance(it, Append)}
+        values = {key: it for key, it in self.state.items() if not isinstance(it, Append)}
+        state = await _encode_values(values | lists, put_blob)
 
-        async def upload() -> None:
-            try:
-                while large:
-                    key, data = large.popitem()
-                    state[key] = {"blob": await put_blob(data), "size": len(data)}
-            finally:
-                large.clear()  # after an error, the other uploads stop too
+        # An older node refuses the field, even if it is empty.
+        if not lists:
+            return {"state": state}
+        append = {key: state.pop(key) for key in lists}
+        return {"state": state, "append": append}
 
-        if large:
-            await asyncio.gather(*(upload() for _ in range(_UPLOADS_MAX)))
-        return state
+
+async def _encode_values(
+    values: Mapping[str, bytes | None], put_blob: Callable[[bytes], Awaitable[str]]
+) -> Json:
+    payloads: Json = {}
+    large: dict[str, bytes] = {}
+    space = _INLINE_BYTES_MAX
+    for key, data in sorted(values.items(), key=lambda item: len(item[1] or b"")):
+        if data is None:
+            payloads[key] = None
+        elif len(data) <= min(space, _VALUE_BYTES_MAX):
+            payloads[key] = to_inline(data)
+            space -= len(data)
+        else:
+            large[key] = data
+
+    async def upload() -> None:
+        try:
+            while large:
+                key, data = large.popitem()
+                payloads[key] = {"blob": await put_blob(data), "size": len(data)}
+        finally:
+            large.clear()  # after an error, the other uploads stop too
+
+    if large:
+        await asyncio.gather(*(upload() for _ in range(_UPLOADS_MAX)))
+    return payloads

@@ -15,7 +15,7 @@ from ._submissions import Submissions
 from ._task_fields import SubmitOptions, task_fields
 from ._transport import segment
 from ._typed import decoder
-from ._values import encode, shaped, without_none
+from ._values import encode, is_count, shaped, without_none
 
 # Seconds for which a node holds a signal whose turn has yet to begin the wait.
 _SIGNAL_WAIT = 2.0
@@ -188,18 +188,28 @@ class AsyncSession:
         return await self._http.json("POST", path, SessionTicket._parse, body, query=scope)
 
     async def state(
-        self, key: str | None = None, default: object = None, *, returns: object = None
+        self,
+        key: str | None = None,
+        default: object = None,
+        *,
+        returns: object = None,
+        last: int | None = None,
     ) -> Any:
         """Reads one value as the ended turns left it, or without a `key` a dict of them all.
 
         `returns` is the type of each value. A session that does not exist has no values.
+        With `last`, the value must be a list, and only that many items from its end are read.
         """
         if not isinstance(key, str | None):
             raise invalid("key", "a string", key)
+        if not (last is None or is_count(last)):
+            raise invalid("last", "an integer of 0 or more", last)
+        if last is not None and key is None:
+            raise QuorateError("`last` needs the `key` of a list", "invalid")
         decode = decoder(Any if returns is None else returns)
 
         values = {}
-        for name, payload in (await self._payloads(key)).items():
+        for name, payload in (await self._payloads(key, last)).items():
             data = await self._client._load(payload)
             try:
                 values[name] = decode(json.loads(data))
@@ -243,10 +253,10 @@ class AsyncSession:
         query = self._client._scope(force=bool(force))
         await self._http.command("DELETE", self._path, query=query, once=True)
 
-    async def _payloads(self, key: str | None = None) -> dict[str, Any]:
+    async def _payloads(self, key: str | None = None, last: int | None = None) -> dict[str, Any]:
         deadline = time.monotonic() + self._http.timeout
         try:
-            while (payloads := await self._read_pages(key)) is None:
+            while (payloads := await self._read_pages(key, last)) is None:
                 if time.monotonic() > deadline:
                     detail = "the state changes faster than it can be read; read one key at a time"
                     raise TimedOutError(detail, "timeout")
@@ -254,10 +264,10 @@ class AsyncSession:
             return {}
         return payloads
 
-    async def _read_pages(self, key: str | None) -> dict[str, Any] | None:
+    async def _read_pages(self, key: str | None, last: int | None) -> dict[str, Any] | None:
         """Returns `None` if a turn has ended between two pages."""
         read = partial(self._http.json, "GET", f"{self._path}/state", state_page)
-        first = page = await read(query=self._client._scope(key=key))
+        first = page = await read(query=self._client._scope(key=key, last=last))
 
         payloads = dict(first["values"])
         while cursor := page.get("cursor"):

@@ -107,6 +107,11 @@ def is_count(value: object) -> TypeGuard[int]:
     return isinstance(value, int) and not isinstance(value, bool) and 0 <= value < 2**64
 
 
+def tail(items: list[T], count: int) -> list[T]:
+    """Unlike `items[-count:]`, this is empty for a count of 0."""
+    return items[max(len(items) - count, 0) :]
+
+
 def without_none(**fields: Any) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None}
 

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, NoReturn, Protocol, TypeVar
 
 from .. import _handover, _loops
-from .._effects import Effects
+from .._effects import Changes, Effects
 from .._errors import ConflictError, NotFoundError, PermanentError, QuorateError
 from .._retry_later import RetryLater
 from .._values import INLINE_BYTES_MAX, from_inline, to_inline
@@ -358,7 +358,7 @@ class Journal:
         if self._flush_reports:
             await self._flush_reports()
 
-    async def read_state(self, **query: str | None) -> Json:
+    async def read_state(self, **query: str | int | None) -> Json:
         read = self._engine().link.read_state(self.task, {"token": self._token, **query})
         return await self._under_lease(read)
 
@@ -419,7 +419,7 @@ class Journal:
             self.events.decide()
         await self._flush(suspend)
 
-    async def save(self, name: str, changes: dict[str, bytes | None]) -> QuorateError | None:
+    async def save(self, name: str, changes: Changes) -> QuorateError | None:
         """Commits what was added before, and then changes of the state. Returns their refusal.
 
         They get a write of their own, because a refusal must not cost the result of a step.
@@ -430,10 +430,10 @@ class Journal:
             return None
 
         try:
-            state = await self._encode_state_when_space(changes)
+            fields = await self._encode_state_when_space(changes)
             async with self._request_lock:
-                body = {"entries": [{"name": name, "state": state}], "after": self.seq}
-                if state is not None:
+                if fields is not None:
+                    body = {"entries": [{"name": name, **fields}], "after": self.seq}
                     changed = await self._write_when_space(_Write(body, size=len(json.dumps(body))))
                     self._set_lacks_space(False)
                     self._merge(changed or [])
@@ -559,12 +559,12 @@ class Journal:
                     await wait.pause(refusal)
         return None
 
-    async def _encode_state_when_space(self, changes: dict[str, bytes | None]) -> Json | None:
+    async def _encode_state_when_space(self, changes: Changes) -> Json | None:
         """Returns `None` if the save is left to the next attempt."""
         wait = SpaceWait(self.task, self._deferrals)
         while True:
             try:
-                return await Effects(changes, []).encode_state(self._engine().link.put_blob)
+                return await Effects(changes, []).encode_changes(self._engine().link.put_blob)
             except NoSpace as refusal:
                 deferral = wait.deferral(refusal)
                 if deferral and self._leave_to_next_attempt([], deferral):

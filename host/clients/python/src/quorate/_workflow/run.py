@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, NoReturn
 
 from .. import _loops
-from .._effects import Effects
+from .._effects import Changes, Effects
 from .._errors import Cancelled, ChildFailed, PermanentError, QuorateError, StepFailed
 from .._failure import is_about_input
 from .._turn import current_turn, in_task
@@ -22,7 +22,7 @@ from .link import BlobUnavailable
 from .operations import Operation, State, Wait
 from .publisher import Publisher
 from .results import Handle, Winner, failure_of, value_of
-from .saves import Changes, Saves
+from .saves import Saves
 from .scheduler import Replayed, Scheduler
 from .settings import LEVEL_PAUSES, Settings
 from .state import SessionState, StoredState
@@ -55,8 +55,12 @@ class Run:
         self._saves = Saves(journal)
         # In a checked replay, the place of each event.
         self.event_places: list[int] = []
-        turn = settings.turn
-        self.state = SessionState(self, StoredState(journal, turn.state)) if turn else None
+        self.state: SessionState | None = None
+        if turn := settings.turn:
+            # A checked replay has no lease, so it cannot ask for the end of a list.
+            reads_tails = settings.has_level_27 and not settings.is_check
+            stored = StoredState(journal, turn.state, reads_tails=reads_tails)
+            self.state = SessionState(self, stored)
         # Set by `finish`, if anything has to commit with the result.
         self.effects: Effects | None = None
         # Set by `finish`, if another attempt would replay the work instead of repeating it.
@@ -131,11 +135,13 @@ class Run:
         elif not self._journal.is_stopped:
             self._publisher.emit(data, self.calling_step())
 
+    def require_level_27(self, method: str) -> None:
+        if not self.settings.has_level_27:
+            raise QuorateError(f"`{method}` needs feature level {LEVEL_PAUSES}", "unsupported", 501)
+
     async def save(self, changes: Changes) -> None:
         """A save is delivered like a read, whether or not this attempt has to write it."""
-        if not self.settings.has_level_27:
-            detail = f"`job.state.save` needs feature level {LEVEL_PAUSES}"
-            raise QuorateError(detail, "unsupported", 501)
+        self.require_level_27("job.state.save")
         if self.settings.is_check:
             return await self.read(None)
 
@@ -264,7 +270,7 @@ class Run:
 
         with self._lock:
             events = journal.events.for_completion()
-        changes = dict(self.state._changes) if self.state else {}
+        changes = self.state._snapshot() if self.state else {}
         return Effects(changes, events) if changes or events else None
 
     async def _finish(self, error: BaseException | None) -> None:

@@ -4,12 +4,11 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 
+from .._effects import Changes
 from .._errors import PermanentError
 from .journal import Journal
 
 _PREFIX = "$save/"
-
-Changes = dict[str, bytes | None]
 
 
 @dataclass(frozen=True)
@@ -32,7 +31,7 @@ class Saves:
         """Needs the journal's lock."""
         place = self._journal.events.place
         self._counts[place] = self._counts.get(place, 0) + 1
-        return Save((place, self._counts[place]), dict(changes))
+        return Save((place, self._counts[place]), changes)
 
     async def write(self, save: Save) -> PermanentError | None:
         """Runs on the engine's loop, for one save at a time. Returns the cluster's refusal."""
