@@ -39,10 +39,16 @@ _call: ContextVar[Call | None] = ContextVar("quorate_agent_call", default=None)
 class History:
     """The conversation of one `run_agent`."""
 
-    def __init__(self, scope: Scope, key: str, earlier: list[ModelMessage]) -> None:
+    def __init__(
+        self, scope: Scope, key: str, earlier: list[ModelMessage], stored_count: int | None
+    ) -> None:
+        """`stored_count` says how many of `earlier` are stored, if the turn can append to those."""
         self.scope = scope
         self.earlier = earlier
         self._key = key
+        self._stored_count = stored_count
+        # An older release may have stored another JSON form, and a run may change messages in place.
+        self._stored_json = ModelMessagesTypeAdapter.dump_json(earlier[: stored_count or 0])
         # The run's messages so far, and the calls of its latest response that have begun.
         self._messages = earlier
         self._run_step: int | None = None
@@ -50,11 +56,17 @@ class History:
 
     @staticmethod
     async def load(scope: Scope, key: str) -> "History":
-        stored = await scope.job.state.get(key, [])
+        state = scope.job.state
+        value = await state.get(key, [])
         try:
-            return History(scope, key, ModelMessagesTypeAdapter.validate_json(json.dumps(stored)))
+            earlier = ModelMessagesTypeAdapter.validate_json(json.dumps(value))
         except ValueError as error:
             raise PermanentError(f"the state {key!r} is not a list of messages: {error}") from None
+
+        appended = state._count_appended(key)
+        if appended is None or not scope.run.settings.has_level_27:
+            return History(scope, key, earlier, None)
+        return History(scope, key, earlier, len(earlier) - appended)
 
     @contextmanager
     def tracking(self) -> Iterator[None]:
@@ -68,9 +80,14 @@ class History:
             _history.reset(outer_history)
 
     def set(self, messages: list[ModelMessage]) -> None:
-        self.scope.job.state.set(
-            self._key, json.loads(ModelMessagesTypeAdapter.dump_json(messages))
-        )
+        """Writes only the turn's own messages, unless the stored ones have changed."""
+        state = self.scope.job.state
+        dump = ModelMessagesTypeAdapter.dump_json
+        count = self._stored_count
+        if count is not None and dump(messages[:count]) == self._stored_json:
+            state._replace_appended(self._key, json.loads(dump(messages[count:])))
+        else:
+            state.set(self._key, json.loads(dump(messages)))
 
     def follow(self, ctx: RunContext[Any]) -> None:
         self._messages = list(ctx.messages)
