@@ -47,8 +47,13 @@ async def is_approved(job: Job, amount: int) -> bool:
 
 
 async def remember(job: Job, line: str) -> None:
-    history = await job.state.get("history", [])
-    job.state.set("history", [*history, line])
+    """Every third claim writes the whole history, so that one list gets both kinds of change."""
+    # `CLIENTS` may name a release that cannot append.
+    if job.json()["number"] % 3 and hasattr(job.state, "append"):
+        job.state.append("history", line)
+    else:
+        history = await job.state.get("history", [])
+        job.state.set("history", [*history, line])
     await job.state.save()
 
 
