@@ -74,6 +74,8 @@ async def read_events(
     def parse(name: str, _: str, data: Any) -> Event | None:
         nonlocal has_begun
         has_begun = True
+        if name == "start":
+            query["after"] = data["offset"]
         return Event.parse(data) if name in _KINDS else None
 
     events = http.events(path, query, parse, patient=lambda: follow and has_begun, ends=not follow)
