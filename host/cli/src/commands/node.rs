@@ -75,8 +75,13 @@ pub(crate) fn run(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow
     faults.inject().forges_results |= args.byzantine;
     block_on(launch, async {
         let shutdown = Shutdown { signals: Signals::listen()?, parent: watch_parent(args.tied)? };
-        // The nodes of `quorate dev` share one environment, but need different settings.
-        let overrides = if args.tied { Vec::new() } else { environment_overrides() };
+        let mut overrides = environment_overrides();
+        if args.tied {
+            // The nodes of `quorate dev` share one environment, but need different settings.
+            // A page's origin is the exception, because every node must allow it.
+            overrides.retain(|it| it.table == "api" && it.key == "allowed_origins");
+        }
+
         let mut config = NodeConfig::read_with(&args.file, &overrides)?;
         config.check_initial_voters(&args.file)?;
         if config.api.credentials_file.is_some() {
