@@ -24,7 +24,10 @@ export default [
     ],
     languageOptions: { globals: require("globals").nodeBuiltin },
   },
-  { files: ["host/api/ui/**"], languageOptions: { globals: require("globals").browser } },
+  {
+    files: ["docs/examples/chat/*.js", "host/api/ui/**"],
+    languageOptions: { globals: require("globals").browser },
+  },
   { files: ["tests/browser/*.mjs"], languageOptions: { globals: require("globals").nodeBuiltin } },
   { files: ["host/clients/**/*.js"], languageOptions: { globals: require("globals").nodeBuiltin } },
 ];

@@ -53,10 +53,13 @@ def until(what: str, probe: Callable[[], Any]) -> Any:
 class Cluster:
     """Three voters whose ids are their indexes plus one. They are killed when `stack` closes."""
 
-    def __init__(self, quorate: str, home: Path, stack: ExitStack) -> None:
+    def __init__(
+        self, quorate: str, home: Path, stack: ExitStack, node_env: dict[str, str] | None = None
+    ) -> None:
         self.quorate, self.home, self.stack = quorate, home, stack
         self.env = {name: it for name, it in os.environ.items() if not name.startswith("QUORATE_")}
         self.env |= dict.fromkeys(["HOME", "XDG_STATE_HOME", "XDG_CONFIG_HOME"], str(home))
+        self.env |= node_env or {}
         self.addresses = reserve_addresses(2 * NODES, stack)
         self.urls = [f"https://{address}" for address in self.addresses[:NODES]]
         self.nodes: dict[int, subprocess.Popen[bytes]] = {}

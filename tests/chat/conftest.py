@@ -39,10 +39,13 @@ def browser():
 def page(app, browser):
     """The example's page, from the test file's `app`."""
     errors = []
-    with browser.new_page(viewport={"width": 800, "height": 600}) as page:
-        page.set_default_timeout(WAIT * 1000)
-        page.on("pageerror", lambda error: errors.append(error))
-        page.on("dialog", lambda dialog: (errors.append(dialog.message), dialog.dismiss()))
+    # The nodes' certificates come from the CA of the test's own cluster.
+    options = {"viewport": {"width": 800, "height": 600}, "ignore_https_errors": True}
+    with browser.new_context(**options) as context:
+        context.set_default_timeout(WAIT * 1000)
+        context.on("weberror", lambda error: errors.append(error.error))
+        context.on("dialog", lambda dialog: (errors.append(dialog.message), dialog.dismiss()))
+        page = context.new_page()
         page.goto(f"{app.url}#{uuid.uuid4()}")
         yield page
     assert not errors

@@ -1,23 +1,30 @@
 """Runs the processes of docs/examples/chat, and its model."""
 
 import os
+import shlex
 import socket
 import subprocess
 import sys
 import threading
+from contextlib import ExitStack
 from pathlib import Path
 
 from gated_model import GatedModel
+from playwright.sync_api import Page
+from python.tests.waiting import until
+
+from quorate import Session
+from quorate.testing import LocalCluster
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "docs/examples/chat"
-MESSAGE = "Order 17 arrived broken."
-QUESTION = 'Allow refund {"order":17}? '
 
 
 class Example:
-    """`env` has the cluster's settings. The processes are killed when `stack` closes."""
+    """A subclass starts the cluster. The processes are killed when `stack` closes."""
 
-    def __init__(self, home, stack, env):
+    folder = EXAMPLE
+
+    def __init__(self, home, stack):
         self._home = home
         self._stack = stack
         self._output = home / "output"
@@ -27,12 +34,18 @@ class Example:
         stack.callback(self.model.shutdown)
         stack.callback(self.open_gates)
 
-        model = {"OPENAI_BASE_URL": self.model.url, "OPENAI_API_KEY": "none", "MODEL": "mock"}
-        self._env = env | model
         self._listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-        self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}/"
+        origin = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
+        self.url = f"{origin}/"
+
+        model = {"OPENAI_BASE_URL": self.model.url, "OPENAI_API_KEY": "none", "MODEL": "mock"}
+        self._env = self.start_cluster(home, stack, origin) | model
         self.restart_worker()
         self.restart_web()
+
+    def start_cluster(self, home: Path, stack: ExitStack, origin: str) -> dict[str, str]:
+        """Starts a cluster that allows `origin`, and returns the environment of its clients."""
+        raise NotImplementedError
 
     def _restart(self, name, arguments, **env):
         if old := self._processes.get(name):
@@ -42,7 +55,7 @@ class Example:
         with self._output.open("a") as output:
             process = subprocess.Popen(
                 [sys.executable, *arguments],
-                cwd=EXAMPLE,
+                cwd=self.folder,
                 env=self._env | env,
                 stdout=output,
                 pass_fds=[self._listener.fileno()],
@@ -53,8 +66,12 @@ class Example:
     def restart_worker(self):
         self._restart("worker", ["support.py"])
 
-    def restart_web(self):
-        self._restart("web", ["-m", "uvicorn", "web:app", "--fd", str(self._listener.fileno())])
+    def restart_web(self, **env):
+        arguments = ["-m", "uvicorn", "web:app", "--fd", str(self._listener.fileno())]
+        self._restart("web", arguments, **env)
+
+    def kill_web(self) -> None:
+        self._processes["web"].kill()
 
     def kill_worker(self):
         self._processes["worker"].kill()
@@ -78,6 +95,28 @@ class Example:
 
     def refunds(self):
         return self._output.read_text().count("refunding order 17")
+
+
+class DevExample(Example):
+    """The example on one node of `quorate dev`, which can skip time."""
+
+    def start_cluster(self, home: Path, stack: ExitStack, origin: str) -> dict[str, str]:
+        # `LocalCluster` keeps the test's QUORATE_ variables from `quorate dev`.
+        binary = shlex.quote(os.environ["QUORATE_BIN"])
+        wrapper = home / "quorate"
+        wrapper.write_text(f'#!/bin/sh\nQUORATE_API_ALLOWED_ORIGINS={origin} exec {binary} "$@"\n')
+        wrapper.chmod(0o755)
+
+        self.cluster = stack.enter_context(LocalCluster(wrapper))
+        self._client = self.cluster.client()
+        return os.environ | {"QUORATE_URL": self.cluster.url, "QUORATE_TOKEN": self.cluster.token}
+
+    def deploy(self, version, **options):
+        super().deploy(version, **options)
+        until(lambda: any(agent.version == version for agent in self._client.agents()))
+
+    def session(self, page: Page) -> Session:
+        return self._client.session("chat", page.url.partition("#")[2])
 
 
 def screenshot(page, name):

@@ -4,18 +4,21 @@ import json
 import os
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
-from example import EXAMPLE, MESSAGE, QUESTION, Example, screenshot
+from customer import MESSAGE, QUESTION
+from example import EXAMPLE, Example, screenshot
 from gated_model import ANSWERS
 from playwright.sync_api import expect
 from with_cluster import Cluster, until
 
 
 class Application(Example):
-    def __init__(self, home, stack):
-        self.cluster = Cluster(os.environ["QUORATE_BIN"], home, stack)
-        super().__init__(home, stack, self.cluster.env | self.cluster.settings)
+    def start_cluster(self, home: Path, stack: ExitStack, origin: str) -> dict[str, str]:
+        settings = {"QUORATE_API_ALLOWED_ORIGINS": origin}
+        self.cluster = Cluster(os.environ["QUORATE_BIN"], home, stack, settings)
+        return self.cluster.env | self.cluster.settings
 
     def restart_leader(self):
         """The session's shard is one of the groups, so the leader of each is killed in turn."""
@@ -119,6 +122,8 @@ def test_kill(app, page, victim, point):
 
 def test_a_page_that_ignores_drops_fails_the_check(app, page):
     broken = (EXAMPLE / "index.html").read_text().replace('event.kind === "drop"', "false")
+    # Chromium takes a page that came from no address for a public one.
+    page.context.grant_permissions(["local-network-access"])
     page.route(app.url, lambda route: route.fulfill(body=broken, content_type="text/html"))
     page.reload()
 

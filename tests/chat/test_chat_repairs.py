@@ -1,82 +1,48 @@
 """Drives docs/examples/chat in Chromium through outages, broken deploys and Stops."""
 
-import os
 from contextlib import ExitStack
 
 import pytest
-from example import MESSAGE, QUESTION, Example, screenshot
-from gated_model import ANSWERS, CONFIRMATION, FOLLOW_UP
-from playwright.sync_api import expect
+from customer import (
+    APPROVED,
+    MESSAGE,
+    QUESTION,
+    UNTIL_QUESTION,
+    approve,
+    ask_for_refund,
+    expect_page,
+    follow_up,
+    reply,
+    send,
+)
+from example import DevExample, screenshot
+from gated_model import ANSWERS, FOLLOW_UP
+from playwright.sync_api import Page, expect
 from python.tests.waiting import until
 
-from quorate.testing import LocalCluster
-
-REPAIR = "This answer is waiting for a repair. Send a message to try again."
-RETRYING = "Something went wrong. We are trying again."
-UNTIL_QUESTION = [
-    MESSAGE,
-    'look_up {"order":17}',
-    'ask_expert {"question":"Broken?"}',
-    "".join(ANSWERS["expert"]),
-    'refund {"order":17}',
-]
-APPROVED = [*UNTIL_QUESTION, QUESTION + "Approved."]
-
-
-class Application(Example):
-    """The example on one node, which can skip time."""
-
-    def __init__(self, home, stack):
-        self.cluster = stack.enter_context(LocalCluster())
-        self._client = self.cluster.client()
-        settings = {"QUORATE_URL": self.cluster.url, "QUORATE_TOKEN": self.cluster.token}
-        super().__init__(home, stack, os.environ | settings)
-
-    def deploy(self, version, **options):
-        super().deploy(version, **options)
-        until(lambda: any(agent.version == version for agent in self._client.agents()))
+SLOW = "This is taking longer than usual. Send a message to try again."
 
 
 @pytest.fixture
 def app(tmp_path):
     with ExitStack() as stack:
-        app = Application(tmp_path, stack)
+        app = DevExample(tmp_path, stack)
         app.open_gates()
         yield app
 
 
-def reply(number):
-    return "".join(ANSWERS["reply"]).format(number=number)
-
-
-def follow_up(number):
-    return [FOLLOW_UP, CONFIRMATION.format(number=number)]
-
-
-def send(page, message, button="Send"):
-    page.get_by_label("Message").fill(message)
-    page.get_by_role("button", name=button).click()
-    expect(page.get_by_label("Message")).to_be_empty()
-
-
-def ask_for_refund(page):
-    send(page, MESSAGE)
-    expect(page.locator("main p").last).to_have_text(QUESTION + "ApproveDeny")
-
-
-def expect_page(page, lines, *, notice="", queued=()):
-    expect(page.locator("main p")).to_have_text(lines)
-    expect(page.locator("[role=status]")).to_have_text(notice)
-    expect(page.locator("section p")).to_have_text(list(queued))
+def await_status(app: DevExample, page: Page, status: str) -> None:
+    until(lambda: app.session(page).info().status == status)
 
 
 def test_a_ten_second_outage_of_the_model(app, page):
     ask_for_refund(page)
     app.model.is_down = True
-    page.get_by_role("button", name="Approve").click()
+    approve(page)
     send(page, FOLLOW_UP)
     app.cluster.skip_time(10)
-    expect_page(page, APPROVED, notice=RETRYING, queued=[FOLLOW_UP])
+    await_status(app, page, "retrying")
+    expect_page(page, APPROVED, queued=[FOLLOW_UP])
 
     app.model.is_down = False
     app.cluster.skip_time(60)
@@ -87,7 +53,7 @@ def test_a_ten_second_outage_of_the_model(app, page):
 def test_a_name_error_that_is_repaired_a_minute_later(app, page):
     ask_for_refund(page)
     app.deploy("broken", is_broken=True)
-    page.get_by_role("button", name="Approve").click()
+    approve(page)
     send(page, FOLLOW_UP)
     app.cluster.skip_time(60)
     assert app.refunds() == 0
@@ -101,19 +67,21 @@ def test_a_name_error_that_is_repaired_a_minute_later(app, page):
 def test_one_refund_through_an_outage_a_broken_deploy_a_stop_and_a_reload(app, page):
     ask_for_refund(page)
     app.model.is_down = True
-    page.get_by_role("button", name="Approve").click()
+    approve(page)
     until(app.refunds)
     app.cluster.skip_time(3600)
-    expect_page(page, APPROVED, notice=REPAIR)
+    await_status(app, page, "paused")
+    expect_page(page, APPROVED)
     page.reload()
-    expect_page(page, APPROVED, notice=REPAIR)
+    expect_page(page, APPROVED)
 
     # The next message wakes the turn, which now meets a broken deploy.
     app.deploy("broken", is_broken=True)
     app.model.is_down = False
     send(page, FOLLOW_UP)
     app.cluster.skip_time(3600)
-    expect_page(page, APPROVED, notice=REPAIR, queued=[FOLLOW_UP])
+    await_status(app, page, "paused")
+    expect_page(page, APPROVED, queued=[FOLLOW_UP])
     screenshot(page, "paused")
 
     app.model.gates["reply"].clear()
@@ -137,14 +105,17 @@ def test_one_refund_through_an_outage_a_broken_deploy_a_stop_and_a_reload(app, p
 def test_the_next_message_resumes_a_turn_after_an_outage_of_an_hour(app, page):
     ask_for_refund(page)
     app.model.is_down = True
-    page.get_by_role("button", name="Approve").click()
+    approve(page)
     until(app.refunds)
     app.cluster.skip_time(3600)
-    expect_page(page, APPROVED, notice=REPAIR)
+    await_status(app, page, "paused")
+    expect_page(page, APPROVED)
+    expect(page.get_by_role("status")).to_have_text(SLOW)
 
     app.model.is_down = False
     send(page, FOLLOW_UP)
     expect_page(page, [*APPROVED, reply(1), *follow_up(2)])
+    expect(page.locator("[role=status]")).to_be_empty()
     assert app.refunds() == 1
 
 
@@ -155,7 +126,7 @@ def test_new_messages_interrupt_a_question_and_an_answer(app, page):
     first = [*UNTIL_QUESTION, QUESTION + "Not decided.", "Stopped."]
     expect_page(page, [*first, *UNTIL_QUESTION, QUESTION + "ApproveDeny"])
 
-    page.get_by_role("button", name="Approve").click()
+    approve(page)
     second = [*APPROVED, ANSWERS["reply"][0]]
     expect_page(page, [*first, *second])
     send(page, FOLLOW_UP, "Interrupt")

@@ -51,7 +51,7 @@ class Balancer:
     async def check(self, server: Server) -> bool:
         """Asks a server whether it is ready, and routes accordingly."""
         with suppress(aiohttp.ClientError, TimeoutError):
-            async with self._checks.get(f"{server.url}/readyz", ssl=self._tls()) as response:
+            async with self._checks.get(f"{server.url}/readyz", ssl=self.tls()) as response:
                 await response.read()
                 if response.status == 200:
                     self._failed_checks[server.name] = 0
@@ -91,7 +91,7 @@ class Balancer:
         url = server.url + request.raw_path
         headers = {name: request.headers[name] for name in ("Authorization", "Content-Type")}
         try:
-            return await self._requests.post(url, data=body, headers=headers, ssl=self._tls())
+            return await self._requests.post(url, data=body, headers=headers, ssl=self.tls())
         except aiohttp.ClientConnectorCertificateError:
             raise
         except aiohttp.ClientConnectorError:
@@ -102,7 +102,8 @@ class Balancer:
             await self.check(server)
             await asyncio.sleep(_CHECK_SECONDS)
 
-    def _tls(self) -> ssl.SSLContext:
+    def tls(self) -> ssl.SSLContext:
+        """Trusts the cluster's current roots."""
         return _trusting(self._cluster.ca_file.read_text())
 
 

@@ -49,6 +49,8 @@ def refund(order: int) -> str:
 
 @worker.session("chat")
 async def chat(job: Job, message: str) -> None:
+    # The message comes straight from a browser, which may ignore the page's limit.
+    message = message[:4000]
     job.emit({"type": "user", "text": message})
     await run_agent(job, support, message, history="history")
 

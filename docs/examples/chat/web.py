@@ -1,15 +1,21 @@
-"""The web server. It keeps no state, and has no login: anyone can open any chat."""
+"""The web server, which serves the page and issues tickets.
 
+It keeps no state, and has no login: anyone can open any chat.
+"""
+
+import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Annotated
+from urllib.parse import quote
 
-from fastapi import Body, FastAPI, Header, Request
+from fastapi import FastAPI, Query, Request
 from fastapi.responses import FileResponse, PlainTextResponse
-from fastapi.sse import EventSourceResponse, ServerSentEvent
 
-from quorate import AsyncClient, NotFoundError, QuorateError
+from quorate import AsyncClient, QuorateError
+
+TICKET_TTL = os.environ.get("TICKET_TTL", "15m")
 
 client = AsyncClient()
 
@@ -28,38 +34,29 @@ async def page() -> FileResponse:
     return FileResponse(Path(__file__).with_name("index.html"))
 
 
-@app.post("/chats/{name}/messages")
-async def send(name: str, text: Annotated[str, Body(max_length=4000)]) -> str:
-    return await client.session("chat", name).send(text)
+@app.get("/session.js")
+async def script() -> FileResponse:
+    return FileResponse(Path(__file__).with_name("session.js"))
 
 
-@app.post("/chats/{name}/stop")
-async def stop(name: str, turn: str | None = None) -> str | None:
-    return await client.session("chat", name).stop(turn=turn)
+@app.post("/chats/{name}/ticket")
+async def ticket(
+    name: str, approval: Annotated[str | None, Query(pattern="^approve-")] = None
+) -> dict[str, object]:
+    """Returns a ticket for the chat, or for one of its approvals, and the URLs that take it."""
+    # With a login, check here that the chat belongs to the user.
+    session = client.session("chat", name)
+    if approval:
+        # Each approval has its own signal, whose name is unknown until the agent asks.
+        issued = await session.ticket(ttl=TICKET_TTL, allow=[], signals=[approval])
+    else:
+        issued = await session.ticket(ttl=TICKET_TTL, allow=["events", "send", "stop"])
 
-
-@app.get("/chats/{name}/status")
-async def status(name: str) -> dict[str, str | None]:
-    try:
-        info = await client.session("chat", name).info()
-    except NotFoundError:
-        return {"status": "idle", "turn": None}
-    return {"status": info.status, "turn": info.current}
-
-
-@app.post("/chats/{name}/approvals/{signal}")
-async def decide(name: str, signal: str, turn: str, approved: Annotated[bool, Body()]) -> None:
-    await client.session("chat", name).signal(signal, approved, turn=turn)
-
-
-@app.get("/chats/{name}/events", response_class=EventSourceResponse)
-async def events(
-    name: str, last_event_id: Annotated[int, Header()] = 0
-) -> AsyncIterator[ServerSentEvent]:
-    async for event in client.session("chat", name).events(after=last_event_id):
-        # `event.error` has a traceback, which is not for the customer.
-        shown = {key: getattr(event, key) for key in ("offset", "kind", "task", "dropped", "state")}
-        yield ServerSentEvent(id=str(event.offset), data=shown | {"data": event.json()})
+    # Behind a proxy, return the proxy's URL instead of the nodes'.
+    members = (await client.request("GET", "/v1/members"))["members"]
+    path = f"/v1/sessions/chat/{quote(name, safe='')}"
+    urls = [member["api"] + path for member in members if member.get("api")]
+    return {"token": issued.token, "urls": urls}
 
 
 @app.exception_handler(QuorateError)

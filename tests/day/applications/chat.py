@@ -47,15 +47,14 @@ class Chat(Application):
 
         # A reused connection could cross uvicorn's idle timeout.
         connector = aiohttp.TCPConnector(force_close=True)
-        self._http = aiohttp.ClientSession(
-            f"http://{address}", connector=connector, timeout=aiohttp.ClientTimeout()
-        )
+        self._http = aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout())
+        self._url = f"http://{address}"
         site.stack.push_async_callback(self._http.close)
 
         async def serves_page() -> bool:
             server.check_running()
             try:
-                async with self._http.get("/") as response:
+                async with self._http.get(self._url) as response:
                     return response.ok
             except aiohttp.ClientConnectorError:
                 return False
@@ -77,7 +76,7 @@ class Chat(Application):
 
     @asynccontextmanager
     async def open(self, number: int) -> AsyncIterator[Conversation]:
-        page = Page(self.site, self._http, f"/chats/customer-{number}")
+        page = Page(self.site, self._http, f"{self._url}/chats/customer-{number}/ticket")
         async with aclosing(page.events()) as events:
             conversation = Conversation(self.site, self._script, page, events)
             yield conversation
@@ -94,4 +93,5 @@ class Chat(Application):
                     if seen[-1]["kind"] == "end":
                         turns_left -= 1
 
-            expect_equal(f"the transcript of {page.path} after a reload", render(seen), expected)
+            what = f"the transcript after a reload, with {page.ticket_url}"
+            expect_equal(what, render(seen), expected)

@@ -2,42 +2,124 @@
 
 import asyncio
 import json
+import uuid
 from collections.abc import AsyncGenerator
 from contextlib import ExitStack
 from random import Random
-from typing import Any
+from typing import Any, NoReturn
 
 import aiohttp
 
 from ..gates import Gate
 from ..site import Site
-from ..verdict import Violation, expect_equal
+from ..verdict import Violation, describe, expect_equal
 from .chat_script import Script, Stop, Turn, render
 
 NAMESPACE = "chat"
 
+# As in the example's session.js.
+_RETRIED_STATUSES = (401, 429, 500, 502, 503, 504)
+_RETRY_SECONDS = 0.2
+
+
+class _Temporary(Exception):
+    """A problem that the page retries."""
+
 
 class Page:
-    def __init__(self, site: Site, http: aiohttp.ClientSession, path: str) -> None:
-        self.path = path
+    """Like the example's page, it retries at the next node, and replaces a ticket that has ended."""
+
+    def __init__(self, site: Site, http: aiohttp.ClientSession, ticket_url: str) -> None:
+        self.ticket_url = ticket_url
         self._site = site
         self._http = http
+        self._ticket: Any = None
+        self._node = next(site.numbers)
 
     async def events(self) -> AsyncGenerator[Any, None]:
-        async with self._http.get(f"{self.path}/events", raise_for_status=True) as response:
-            async for line in response.content:
-                if line.startswith(b"data:"):
-                    self._site.verdict.log(f"{self.path} {line.decode().strip()}")
-                    yield json.loads(line.removeprefix(b"data:"))
+        after = 0
+        while True:
+            try:
+                async with await self._request("GET", f"events?after={after}") as response:
+                    async for event in self._parse(response):
+                        after = event["offset"]
+                        yield event
+                raise _Temporary("the node has closed the stream")
+            except (aiohttp.ClientError, _Temporary) as error:
+                await self._prepare_retry(error)
 
-        raise Violation(f"the events of {self.path} broke off")
+    async def send(self, message: str) -> str:
+        """Returns the turn's id."""
+        sent = await self._post("turns", {"input": message, "content_type": "text/plain"})
+        return str(sent["id"])
 
-    async def post(self, route: str, value: object = None) -> Any:
-        path = f"{self.path}/{route}"
-        async with self._http.post(path, json=value) as response:
+    async def stop(self, turn: str) -> Any:
+        """Returns the turn that the stop has reached, if any."""
+        return (await self._post("stop", {"turn": turn})).get("turn")
+
+    async def decide(self, turn: str, signal: str, is_approved: bool) -> None:
+        approval = Page(self._site, self._http, f"{self.ticket_url}?approval={signal}")
+        body = {"turn": turn, "name": signal, "value": json.dumps(is_approved)}
+        await approval._post("signal", body)
+
+    async def _parse(self, response: aiohttp.ClientResponse) -> AsyncGenerator[Any, None]:
+        is_problem = False
+        async for line in response.content:
+            is_problem |= line == b"event: problem\n"
+            if not line.startswith(b"data:"):
+                continue
+
+            self._site.verdict.log(f"{self.ticket_url} {line.decode().strip()}")
+            event = json.loads(line.removeprefix(b"data:"))
+            if is_problem:
+                self._fail("the stream", event)
+            if event["kind"] == "data":
+                event["data"] = json.loads(event["data"]["text"])
+            yield event
+
+    async def _post(self, route: str, body: object) -> Any:
+        key = str(uuid.uuid4())
+        while True:
+            try:
+                async with await self._request("POST", route, body, key) as response:
+                    return await response.json()
+            except (aiohttp.ClientError, _Temporary) as error:
+                await self._prepare_retry(error)
+
+    async def _request(
+        self, method: str, route: str, body: object = None, key: str | None = None
+    ) -> aiohttp.ClientResponse:
+        ticket = self._ticket = self._ticket or await self._new_ticket()
+        url = f"{ticket['urls'][self._node % len(ticket['urls'])]}/{route}"
+        headers = {"Authorization": f"Bearer {ticket['token']}"}
+        if key:
+            headers["Idempotency-Key"] = key
+
+        tls = self._site.balancer.tls()
+        response = await self._http.request(method, url, json=body, headers=headers, ssl=tls)
+        if not response.ok:
+            async with response:
+                self._fail(f"{method} {url}", await response.json())
+        return response
+
+    async def _new_ticket(self) -> Any:
+        async with self._http.post(self.ticket_url) as response:
             if not response.ok:
-                raise Violation(f"POST {path} got {response.status}: {await response.text()}")
+                text = await response.text()
+                raise Violation(f"POST {self.ticket_url} got {response.status}: {text}")
             return await response.json()
+
+    def _fail(self, what: str, problem: Any) -> NoReturn:
+        if problem["status"] == 401:
+            self._ticket = None
+
+        error = _Temporary if problem["status"] in _RETRIED_STATUSES else Violation
+        raise error(f"{what} got {problem['status']}: {problem['detail']}")
+
+    async def _prepare_retry(self, error: Exception) -> None:
+        self._site.verdict.log(f"{self.ticket_url} retries after {describe(error)}")
+        self._node += 1
+        await asyncio.sleep(_RETRY_SECONDS)
 
 
 class Conversation:
@@ -58,7 +140,7 @@ class Conversation:
         """Returns the turn's id."""
         if not turn.is_paid:
             self._site.effects.forbid(turn.payment)
-        return str(await self._page.post("messages", turn.message))
+        return await self._page.send(turn.message)
 
     async def follow(self, turn: Turn, random: Random) -> None:
         """Acts as the customer until the turn ends, and checks what the turn has left."""
@@ -92,7 +174,7 @@ class Conversation:
                 case {"kind": "end", "task": task}:
                     return str(task)
                 case {"data": {"type": "user"}} if previous:
-                    late = await self._page.post(f"stop?turn={previous}")
+                    late = await self._page.stop(previous)
                     expect_equal("the turn that a late Stop reached", late, None)
                 case {"task": task, "data": {"type": "approval", "signal": signal}}:
                     if signal not in answered:
@@ -109,7 +191,7 @@ class Conversation:
             await self._stop(task)
             return
 
-        await self._page.post(f"approvals/{signal}?turn={task}", turn.is_approved)
+        await self._page.decide(task, signal, turn.is_approved)
         if turn.stop is Stop.PAYMENT:
             assert gate
             await gate.reached.wait()
@@ -117,4 +199,4 @@ class Conversation:
             gate.opened.set()
 
     async def _stop(self, task: str) -> None:
-        expect_equal("the turn that Stop reached", await self._page.post(f"stop?turn={task}"), task)
+        expect_equal("the turn that Stop reached", await self._page.stop(task), task)

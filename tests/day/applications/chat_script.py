@@ -146,7 +146,7 @@ def render(events: Iterable[Any]) -> list[str]:
     """Returns the lines that the example's page shows."""
     shown: list[Any] = []
     for event in events:
-        for first, last in event["dropped"] or []:
+        for first, last in event.get("dropped", []):
             shown = [it for it in shown if not first <= it["offset"] <= last]
         shown.append(event)
 
@@ -155,7 +155,7 @@ def render(events: Iterable[Any]) -> list[str]:
         if event["kind"] == "end":
             lines.append(f"end: {event['state']}")
 
-        match event["data"]:
+        match event.get("data"):
             case {"type": "user", "text": text}:
                 lines.append(f"user: {text}")
             case {"type": "tool" | "approval" as kind, "tool": tool}:
