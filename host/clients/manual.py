@@ -35,7 +35,13 @@ PAGES = (
 )
 # These need further packages or arguments. The tests of the council's guide, and the soak suites
 # `examples` and `chat`, run their handlers.
-OTHER_PAGES = ("guides/council", "guides/langgraph", "guides/pydantic-ai", "start/tutorial")
+OTHER_PAGES = (
+    "guides/browsers",
+    "guides/council",
+    "guides/langgraph",
+    "guides/pydantic-ai",
+    "start/tutorial",
+)
 HANDLER = re.compile(r'worker\.(?:task|session)\(\s*"([^"]+)"')
 BLOCK = re.compile(r"^```(\w+)\n(.*?)^```", re.DOTALL | re.MULTILINE)
 

@@ -1,0 +1,52 @@
+"""Runs the programs of docs/guides/browsers.md, and drives its page in Chromium."""
+
+import re
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from customer import send
+from example import EXAMPLE, DevExample
+from manual import BLOCK
+from playwright.sync_api import Page, expect
+
+GUIDE = EXAMPLE.parents[1] / "guides/browsers.md"
+
+
+class Guide(DevExample):
+    def start_cluster(self, home: Path, stack: ExitStack, origin: str) -> dict[str, str]:
+        env = super().start_cluster(home, stack, origin)
+
+        blocks = BLOCK.findall(GUIDE.read_text())
+        web, worker, page = (code for language, code in blocks if language in ("python", "html"))
+        web = re.sub(r"NODES = .*", f"NODES = [{self.cluster.url!r}]", web)
+        (home / "web.py").write_text(web.replace('ttl="15m"', 'ttl="3s"'))
+        (home / "worker.py").write_text(worker)
+        (home / "index.html").write_text(page)
+
+        self.folder = home
+        return env
+
+    def restart_worker(self) -> None:
+        self._restart("worker", ["worker.py"])
+
+
+@pytest.fixture
+def app(tmp_path: Path) -> Iterator[Guide]:
+    with ExitStack() as stack:
+        yield Guide(tmp_path, stack)
+
+
+def test_the_page_outlasts_its_ticket_and_a_reload(page: Page) -> None:
+    log = page.locator("pre")
+    send(page, "one")
+    expect(log).to_have_text("You said: one")
+
+    with page.expect_response("**/ticket"):
+        pass
+    send(page, "two")
+    expect(log).to_have_text("You said: one\nYou said: two")
+
+    page.reload()
+    expect(log).to_have_text("You said: one\nYou said: two")
