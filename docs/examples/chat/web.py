@@ -1,6 +1,9 @@
 """The web server, which serves the page and issues tickets.
 
 It keeps no state, and has no login: anyone can open any chat.
+The page talks to the cluster directly, so the nodes must allow its origin:
+
+    QUORATE_API_ALLOWED_ORIGINS=http://localhost:8000,http://127.0.0.1:8000 quorate dev
 """
 
 import os
