@@ -35,7 +35,8 @@ export class Session {
    * @param {object} body
    */
   async post(route, body) {
-    // All tries have the same key, so the request applies once even if a response is lost.
+    // All tries have the same key, so a message is sent once even if a response is lost.
+    // A stop or a signal names its turn instead.
     const headers = { "content-type": "application/json", "idempotency-key": crypto.randomUUID() };
 
     for (let failures = 0; ; failures++) {
@@ -44,6 +45,8 @@ export class Session {
         await this.#fetch(route, { method: "POST", headers, body: JSON.stringify(body), signal });
         return;
       } catch (error) {
+        // The turn no longer awaits the signal, because an earlier try has reached it.
+        if (route === "signal" && error.status === 409 && failures > 0) return;
         await this.#prepareRetry(error, failures);
       }
     }
@@ -62,7 +65,7 @@ export class Session {
       try {
         for await (const event of this.#stream(`events?queued=true&${start}`)) {
           failures = 0;
-          if (event.offset) start = `after=${event.offset}`;
+          if ("offset" in event) start = `after=${event.offset}`;
           yield event;
         }
       } catch (error) {
