@@ -160,7 +160,7 @@ export interface SessionEventsOptions extends EventsOptions {
 }
 
 export interface TicketOptions {
-  /** The ticket's life, in milliseconds or like `"15m"`: an hour by default, and a day at most. */
+  /** The ticket's lifetime, in milliseconds or like `"15m"`: an hour by default, and a day at most. */
   ttl?: number | string;
   /** The requests that the holder may make. The default is `["events"]`. */
   allow?: readonly ("events" | "send" | "stop")[];

@@ -11,7 +11,7 @@ use crate::council::{Signature, Signer, VoteKey};
 
 const LABEL: &[u8] = b"quorate session ticket 1\n";
 
-/// Why a ticket was not accepted.
+/// The reason for refusing a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TicketError {
     /// The ticket is malformed, or its signature is wrong.

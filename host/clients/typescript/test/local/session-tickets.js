@@ -41,9 +41,9 @@ scenario("a ticket allows only what it names", async ({ client, serve, settings 
 
 scenario("bad options of a ticket are refused", async ({ client }) => {
   const session = client.session("chat", "a");
-  const lives = [{ ttl: "soon" }, { ttl: 0 }, { ttl: "2d" }, { tll: 1 }, "1h"];
+  const lifetimes = [{ ttl: "soon" }, { ttl: 0 }, { ttl: "2d" }, { tll: 1 }, "1h"];
   const rights = [{ allow: "send" }, { allow: ["state"] }, { allow: [] }, { signals: "approve" }];
-  for (const options of [...lives, ...rights]) {
+  for (const options of [...lifetimes, ...rights]) {
     await assert.rejects(session.ticket(options), invalid);
   }
 });

@@ -1,7 +1,7 @@
 //! The references to *cold* data: the state and the events of sessions that have moved to packs.
 //!
 //! A *stub* stays in memory in place of each part. It has the sizes that the limits count, so
-//! applying an entry never reads a disk. A pack lives for as long as a stub names it.
+//! applying an entry never reads a disk. A pack is kept for as long as a stub names it.
 
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};

@@ -15,9 +15,9 @@ use crate::workflow::ENTRY_NAME_BYTES_MAX;
 
 /// The start of every ticket.
 pub const TICKET_PREFIX: &str = "qtkt1-";
-/// The longest life of a ticket, which cannot be revoked by itself: a day.
+/// The longest lifetime of a ticket, which cannot be revoked by itself: a day.
 pub const TICKET_TTL_MS_MAX: u64 = 24 * 3600 * 1000;
-/// The life of a ticket unless its request says otherwise: an hour.
+/// The lifetime of a ticket unless its request says otherwise: an hour.
 pub const TICKET_TTL_MS_DEFAULT: u64 = 3600 * 1000;
 /// The signals that one ticket can name. With these, it still fits a proxy's limit on headers.
 const SIGNALS_MAX: usize = 16;
@@ -42,7 +42,7 @@ pub enum TicketVerb {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct TicketRequest {
-    /// The life of the ticket, milliseconds. It ends earlier if the caller's token does.
+    /// The lifetime of the ticket, milliseconds. It ends earlier if the caller's token does.
     #[schemars(range(min = 1, max = TICKET_TTL_MS_MAX))]
     pub ttl_ms: u64,
     /// The things that the holder may do; only `events` if omitted.
