@@ -226,17 +226,10 @@ impl Ledger {
             .collect()
     }
 
-    /// Checks that sessions of this shard and of one namespace have space for turns from a running
-    /// task. Those get twice the limits, because a full line may move only once its turn has sent.
+    /// Checks that sessions of this shard and of one namespace have space for turns from a task.
     pub fn check_sends(&self, ids: &BTreeSet<SessionId>) -> Result<(), RequestError> {
         self.shard.sessions().check_message(self.shard.streams().session_memory())?;
-
-        let mut founded = 0;
-        for id in ids {
-            self.shard.sessions().check_turn(id, 2 * TURNS_MAX, &self.shard.kv)?;
-            founded += u64::from(self.shard.sessions().get(id).is_none());
-            self.shard.kv.check_state_caps(id.namespace(), founded, 0)?;
-        }
+        self.shard.sessions().check_sends(ids, &self.shard.kv)?;
         self.shard.tasks().check_workflow_capacity(1, self.shard.journals().open_bytes())
     }
 

@@ -5,6 +5,7 @@ mod cold;
 mod lists;
 mod records;
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -214,6 +215,22 @@ impl Sessions {
         }
         let growth = Size { keys: 1, bytes: 0, memory: SESSION_OVERHEAD_BYTES };
         self.check_growth(id, growth, MEMORY_MAX, kv)
+    }
+
+    /// Like [`Self::check_turn`], for a task's messages to sessions of one namespace. Those get twice
+    /// the limit, because a full line may move only once its turn has sent.
+    pub(crate) fn check_sends(
+        &self,
+        ids: &BTreeSet<SessionId>,
+        kv: &Kv,
+    ) -> Result<(), RequestError> {
+        let mut founded = 0;
+        for id in ids {
+            self.check_turn(id, 2 * TURNS_MAX, kv)?;
+            founded += u64::from(self.get(id).is_none());
+            kv.check_state_caps(id.namespace(), founded, 0)?;
+        }
+        Ok(())
     }
 
     /// Checks that the shard has memory for another message, given that of its sessions' events.

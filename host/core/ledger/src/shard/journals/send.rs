@@ -1,7 +1,12 @@
 //! A task's messages to sessions. The journal entry makes each one happen once.
 
+use std::collections::BTreeSet;
+
+use quorate_types::session::SessionId;
+use quorate_types::workflow::{EntryContent, EntryKind, JournalWrite};
 use quorate_types::{GroupId, RequestError, Submission, TaskDefinition, Token};
 
+use super::table::Journals;
 use crate::limits::{check_task_or_turn, check_timer};
 use crate::shard::context::Ctx;
 use crate::shard::task::Task;
@@ -40,6 +45,31 @@ pub(super) fn check_send(
         return other_shard(cx, sender, &turn).map_or(Ok(()), |to| cx.outbox.check_space(to));
     };
     Err(RequestError::Invalid(format!("the message `{name}` {reason}")))
+}
+
+impl Journals {
+    /// Checks the sessions of the sender's own shard again, because other writes may have committed
+    /// since the leader's check. Only the leader can check another shard's.
+    pub(super) fn check_receivers(
+        &self,
+        cx: &Ctx<'_>,
+        sender: &Task,
+        write: &JournalWrite,
+    ) -> Result<(), RequestError> {
+        let mut receivers = BTreeSet::new();
+        for entry in &write.entries {
+            let EntryContent::Send(turn) = &entry.content else { continue };
+            let is_sent = self
+                .entry(sender.id, &entry.name)
+                .is_some_and(|it| it.content.kind == EntryKind::Step);
+
+            let turn = addressed(sender, Submission::clone(turn));
+            if !is_sent && other_shard(cx, sender, &turn).is_none() {
+                receivers.extend(SessionId::of(&turn.spec));
+            }
+        }
+        cx.store.sessions().check_sends(&receivers, cx.kv)
+    }
 }
 
 pub(super) fn send(cx: &mut Ctx<'_>, sender: &Task, turn: Submission) {

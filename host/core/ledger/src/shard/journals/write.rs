@@ -204,6 +204,9 @@ impl Journals {
         write.suspend.as_ref().map_or(Ok(()), check_wait)?;
         self.check_values(cx, &task.spec.namespace, write, space)?;
         self.check_saves(cx, task, write)?;
+        if notes == Notes::All {
+            self.check_receivers(cx, task, write)?;
+        }
 
         if added + added_notes == 0 {
             return Ok(());

@@ -320,6 +320,25 @@ fn full_outbox_refuses_only_sends_to_its_shard_until_they_are_delivered() {
 }
 
 #[test]
+fn sends_that_the_leader_has_checked_together_do_not_exceed_a_cap() {
+    let mut run = Run::new();
+    run.set_quota(|quota| quota.stored.keys = Some(1));
+    let senders = [run.begin(), run.begin()];
+    let send = |lease, to: &str| {
+        let send = EntryContent::Send(Box::new(Submission::new(turn(to), (0, 0, 0))));
+        adds(lease, [NewEntry::new("send".into(), send)])
+    };
+
+    run.write_newest(send(senders[0], "a"));
+    let refusal = run.refusal(ShardCommand::WriteWithAncestors(send(senders[1], "b")));
+    assert!(matches!(refusal, RequestError::Full { .. }), "{refusal}");
+
+    run.write_newest(send(senders[0], "a"));
+    run.write_newest(send(senders[1], "a"));
+    assert_eq!(run.ledger.session(&session("a")).unwrap().open_turns, 2);
+}
+
+#[test]
 fn send_makes_one_turn_in_either_shard_however_often_it_is_repeated() {
     let (mut run, [near, far]) = first_shard();
     let mut receiver = World::new();
