@@ -231,7 +231,11 @@ fn files(directory: &Path, suffix: &str) -> io::Result<Vec<(SystemTime, u64, Pat
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         if entry.path().extension().is_some_and(|found| found == suffix) {
-            let about = entry.metadata()?;
+            let about = match entry.metadata() {
+                // Another process has renamed or removed the file since the listing.
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                about => about?,
+            };
             files.push((about.modified()?, about.len(), entry.path()));
         }
     }
