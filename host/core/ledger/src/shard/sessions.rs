@@ -135,14 +135,6 @@ impl Sessions {
         later.take_while(move |(session, _place)| session == id).map(|(_session, place)| *place)
     }
 
-    /// The turns of a namespace that are not due yet.
-    pub(super) fn delayed_in(&self, namespace: &str, now: Time) -> Vec<Place> {
-        let later =
-            self.lines.range((SessionId::new(namespace, "", ""), (Time::ZERO, TaskId(0)))..);
-        let own = later.take_while(|(session, _place)| session.namespace() == namespace);
-        own.map(|(_session, place)| *place).filter(|(due, _turn)| *due > now).collect()
-    }
-
     pub(crate) fn head(&self, id: &SessionId) -> Option<Place> {
         let (session, place) = self.lines.get_next(&(id.clone(), (Time::ZERO, TaskId(0))))?;
         (session == id).then_some(*place)

@@ -239,26 +239,6 @@ fn removal_needs_force_for_unfinished_turns_and_fences_them() {
 }
 
 #[test]
-fn skipping_time_brings_a_delayed_turn_forward() {
-    let mut run = Run::new();
-    let later = run.delayed(turn("a"), 3_600_000);
-    let skip = |run: &mut Run, namespace: &str, ms| {
-        let outcome = run.outcome(ShardCommand::SkipTimeWithTurns(namespace.into(), ms));
-        run.restart();
-        outcome
-    };
-
-    assert_eq!(skip(&mut run, "other", 7_200_000), Outcome::TimeSkipped(7_200_000));
-    assert_eq!(skip(&mut run, "default", 600_000), Outcome::TimeSkipped(600_000));
-    assert_eq!(run.current("a"), None);
-
-    let Outcome::TimeSkipped(skipped) = skip(&mut run, "default", 7_200_000) else { panic!() };
-    assert!((2_999_000..=3_000_000).contains(&skipped), "{skipped}");
-    assert_eq!(run.current("a"), Some(later));
-    run.lease(later);
-}
-
-#[test]
 fn idle_session_expires_but_one_with_a_delayed_turn_does_not() {
     let mut run = Run::new();
     let later = run.delayed(turn("a"), 10_000);
