@@ -279,7 +279,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             }
             Effect::Prepare(ticket, preparation) => self.prepare(ticket, preparation),
             Effect::StorePacks(ticket, ledger, source, memory_max) => {
-                let (blobs, inputs) = (self.parts.blobs.clone(), self.parts.mailbox.inputs.clone());
+                let blobs = self.parts.blobs.clone();
+                let inputs = self.parts.mailbox.inputs.clone();
                 drop(RT::spawn(async move {
                     let result = match source {
                         PackSource::Tasks => archive::store(&blobs, ledger, memory_max).await,
@@ -294,14 +295,16 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
                 }));
             }
             Effect::ReadArchive(ticket, read) => {
-                let (blobs, inputs) = (self.parts.blobs.clone(), self.parts.mailbox.inputs.clone());
+                let blobs = self.parts.blobs.clone();
+                let inputs = self.parts.mailbox.inputs.clone();
                 drop(RT::spawn(async move {
                     let result = archive::load(&blobs, read).await;
                     inputs.push_always(Input::ArchiveRead(ticket, result));
                 }));
             }
             Effect::ReadSession(ticket, read) => {
-                let (blobs, inputs) = (self.parts.blobs.clone(), self.parts.mailbox.inputs.clone());
+                let blobs = self.parts.blobs.clone();
+                let inputs = self.parts.mailbox.inputs.clone();
                 drop(RT::spawn(async move {
                     let result = session_packs::load(&blobs, *read).await;
                     inputs.push_always(Input::SessionRead(ticket, result.map(Box::new)));

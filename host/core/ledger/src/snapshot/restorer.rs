@@ -135,7 +135,8 @@ fn restore_header(
     if head.group != ledger.group() {
         return Err(RestoreError::Group { found: head.group, wanted: ledger.group() });
     }
-    let (agreed, known) = (head.system.feature_level, ledger.supported_level());
+    let agreed = head.system.feature_level;
+    let known = ledger.supported_level();
     if agreed > known {
         return Err(RestoreError::Level { agreed, known });
     }
