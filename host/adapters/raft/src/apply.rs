@@ -16,10 +16,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
-use bytes::Bytes;
 use openraft::EntryPayload;
 use parking_lot::{Mutex, MutexGuard};
-use quorate_ledger::{Ledger, Outcome, RestoreError, Restorer};
+use quorate_ledger::{Ledger, Outcome};
 use quorate_types::{EventKind, Faults, GroupId, Index};
 
 pub use self::thread::ApplyThread;
@@ -196,14 +195,9 @@ impl Applier {
         self.faults.injected().clock_in_apply
     }
 
-    /// Decodes a snapshot's ledger and verifies its digest.
-    pub(crate) fn read_snapshot(&self, body: &Bytes) -> Result<Ledger, RestoreError> {
-        Ledger::restore(self.empty.clone(), body)
-    }
-
-    /// Like [`Self::read_snapshot`], for a body that comes in parts.
-    pub(crate) fn restorer(&self) -> Restorer {
-        Restorer::new(self.empty.clone())
+    /// The ledger into which a snapshot is restored.
+    pub(crate) fn empty_ledger(&self) -> Ledger {
+        self.empty.clone()
     }
 
     pub(crate) fn install(

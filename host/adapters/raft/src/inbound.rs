@@ -30,7 +30,9 @@ use crate::rpc::message::{
 use crate::rpc::outbox::{NO_REPLY_ID, Outbox};
 use crate::rpc::pipeline::appended;
 use crate::settings::Timing;
+use crate::snapshot::SnapshotBody;
 use crate::snapshot::receive::{SnapshotReceiver, Step};
+use crate::state_machine::run_blocking;
 use crate::types::{Entry, LogId, MpscRx, MpscTx, Snapshot, SnapshotMeta, Tc};
 
 /// Maximum queued appends. The one leader has at most 32 in flight, so the queue fills only during
@@ -80,10 +82,12 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
         allow_list: AllowList,
         log: LogStore<RT, D>,
         timing: Timing,
+        receiver: SnapshotReceiver,
     ) -> Self {
         let (appends, queue) = RT::Mpsc::channel(APPENDS_QUEUED_MAX);
         drop(RT::spawn(take_appends(Arc::clone(&slot), Arc::clone(&outbox), queue)));
-        let (urgent, receiver) = (Arc::default(), Arc::default());
+        let urgent = Arc::default();
+        let receiver = Arc::new(Mutex::new(receiver));
         Self { slot, outbox, allow_list, log, appends, urgent, receiver, timing }
     }
 
@@ -190,6 +194,14 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
         let (head, body) = match self.receiver.lock().take(from, id, chunk) {
             Step::Install(head, body) => (head, body),
             Step::Wait => return,
+            Step::Decode(body, received) => {
+                let outbox = Arc::clone(&self.outbox);
+                return drop(RT::spawn(async move {
+                    if run_blocking::<RT, _>(move || body.decode_pending()).await.is_ok() {
+                        outbox.reply(from, lane, id, &Message::Received(received));
+                    }
+                }));
+            }
             Step::Reply(received) => {
                 return self.outbox.reply(from, lane, id, &Message::Received(received));
             }
@@ -197,7 +209,8 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
         let (receiver, outbox) = (Arc::clone(&self.receiver), Arc::clone(&self.outbox));
         drop(RT::spawn(async move {
             let meta = SnapshotMeta { last_log_id: head.last, last_membership: head.membership };
-            let snapshot = Snapshot { meta, snapshot: body };
+            let Ok(ledger) = run_blocking::<RT, _>(move || body.finish()).await else { return };
+            let snapshot = Snapshot { meta, snapshot: SnapshotBody::Received(ledger) };
             let installed = raft.install_full_snapshot(head.vote, snapshot).await;
             if let Err(error) = &installed {
                 tracing::warn!(%from, %error, "a snapshot was not installed");

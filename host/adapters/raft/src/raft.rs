@@ -36,6 +36,7 @@ use crate::raft::reads::Reads;
 use crate::rpc::client::CHUNK_BYTES;
 use crate::rpc::outbox::Outbox;
 use crate::settings::{Compaction, LogSize, Profile, SNAPSHOT_BYTES_PER_S, openraft_config};
+use crate::snapshot::receive::SnapshotReceiver;
 use crate::state_machine::SnapshotStore;
 use crate::types::{OneshotTx, index_of, index_or_none, term_of};
 
@@ -230,7 +231,8 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         let log = factory.log.clone();
         let (out, admitted) = (Arc::clone(&outbox), allow_list.clone());
         let timing = profile.timing();
-        let inbound = Inbound::new(Arc::clone(&slot), out, admitted, log.clone(), timing);
+        let receiver = SnapshotReceiver::new(factory.applier.empty_ledger());
+        let inbound = Inbound::new(Arc::clone(&slot), out, admitted, log.clone(), timing, receiver);
         let reads = Reads::start(Arc::clone(&slot), unconfirmed);
         let changing_members = Arc::<AtomicBool>::default();
         let (stop, stopped) = RT::Oneshot::channel();

@@ -19,7 +19,9 @@ use quorate_types::{Disk, GroupId, Index, Term};
 use crate::apply::{Applier, FrozenState};
 use crate::compaction::SnapshotThrottle;
 use crate::log::record;
-use crate::snapshot::send::ActiveSends;
+use crate::snapshot::SnapshotBody;
+use crate::snapshot::decode::Decoder;
+use crate::snapshot::send::{ActiveSends, BodyFile, OutgoingBody};
 use crate::types::{
     Entry, Framed, LogId, Snapshot, SnapshotMeta, StoredMembership, Tc, index_or_none, log_id,
     term_of,
@@ -58,19 +60,24 @@ impl<RT: AsyncRuntime, D: Disk> SnapshotStore<RT, D> {
         }
     }
 
-    pub(crate) async fn latest(&self) -> io::Result<Option<Snapshot>> {
-        let latest = self.snapshots.latest(self.group).await.map_err(io::Error::other)?;
-        let Some((meta, body)) = latest else { return Ok(None) };
-        Ok(Some(Snapshot { meta: decode_meta(&meta)?, snapshot: body }))
+    /// Opens the latest snapshot for a follower.
+    async fn open_latest(&self) -> io::Result<Option<Snapshot>> {
+        let sending = self.sends.start();
+        let latest = self.snapshots.open_latest(self.group).await.map_err(io::Error::other)?;
+        let Some((meta, reader)) = latest else { return Ok(None) };
+
+        let body = OutgoingBody::open(reader, sending).await.map_err(io::Error::other)?;
+        Ok(Some(Snapshot { meta: decode_meta(&meta)?, snapshot: SnapshotBody::Outgoing(body) }))
     }
 
     async fn write(
         &self,
         meta: &SnapshotMeta,
-        body: Bytes,
+        ledger: Arc<Ledger>,
         wanted: impl Fn() -> bool + Send,
     ) -> io::Result<()> {
-        self.write_parts(meta, (body.len(), std::iter::once(body)), wanted).await
+        let parts = run_blocking::<RT, _>(move || ledger.snapshot_parts()).await?;
+        self.write_parts(meta, (parts.total_bytes(), parts), wanted).await
     }
 
     /// Stores the snapshot as the latest. On a full disk, retries while it is `wanted`, because a
@@ -187,27 +194,30 @@ impl<RT: AsyncRuntime, D: Disk> StateMachine<RT, D> {
         let Some((meta, mut reader)) = latest.map_err(io::Error::other)? else { return Ok(()) };
         let meta = decode_meta(&meta)?;
         *self.store.newest.lock().await = index_or_none(meta.last_log_id.as_ref());
-        self.store.throttle.lock().set_snapshot_bytes(reader.remaining());
+        let bytes = reader.remaining();
+        self.store.throttle.lock().set_snapshot_bytes(bytes);
 
-        let restorer = Arc::new(parking_lot::Mutex::new(self.applier.restorer()));
-        while let Some(part) = reader.next_part().await.map_err(io::Error::other)? {
-            let restorer = Arc::clone(&restorer);
-            let pushed = run_blocking::<RT, _>(move || restorer.lock().push(&part)).await?;
-            pushed.map_err(io::Error::other)?;
-        }
-
-        let restorer = std::mem::replace(&mut *restorer.lock(), self.applier.restorer());
-        self.applier.install(self.generation, &meta, restorer.finish().map_err(io::Error::other)?)
+        let ledger = self.decode(&mut reader, bytes).await?;
+        self.applier.install(self.generation, &meta, *ledger)
     }
 
-    async fn read(&self, body: Bytes) -> io::Result<Ledger> {
-        let applier = Arc::clone(&self.applier);
-        run_blocking::<RT, _>(move || applier.read_snapshot(&body)).await?.map_err(io::Error::other)
+    async fn decode(&self, file: &mut dyn BodyFile, bytes: usize) -> io::Result<Box<Ledger>> {
+        let decoder = Decoder::new(&self.applier.empty_ledger());
+        let mut offset = 0;
+        while offset < bytes {
+            let part = file.read_part(offset).await.map_err(io::Error::other)?;
+            offset += part.len();
+            decoder.enqueue(part);
+
+            let decoder = Arc::clone(&decoder);
+            run_blocking::<RT, _>(move || decoder.decode_pending()).await?;
+        }
+        decoder.finish().map_err(io::Error::other)
     }
 }
 
 impl<RT: AsyncRuntime, D: Disk> RaftStateMachine<Tc<RT>> for StateMachine<RT, D> {
-    type SnapshotData = Bytes;
+    type SnapshotData = SnapshotBody;
     type SnapshotBuilder = Builder<RT, D>;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
@@ -253,31 +263,33 @@ impl<RT: AsyncRuntime, D: Disk> RaftStateMachine<Tc<RT>> for StateMachine<RT, D>
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMeta,
-        snapshot: Bytes,
+        snapshot: SnapshotBody,
     ) -> Result<(), io::Error> {
-        // Decode first, so that an unreadable snapshot never becomes the latest on disk.
-        let ledger = self.read(snapshot.clone()).await?;
-        self.store.write(meta, snapshot, || true).await?;
-        self.applier.install(self.generation, meta, ledger)
+        let ledger = match snapshot {
+            SnapshotBody::Received(decoded) => decoded.map_err(io::Error::other)?,
+            // openraft's contract lets a snapshot pass between state machines without a network.
+            SnapshotBody::Outgoing(mut body) => self.decode(&mut *body.file, body.bytes).await?,
+            SnapshotBody::Stored => return Err(io::Error::other("the snapshot has no body")),
+        };
+
+        self.store.write(meta, Arc::from(ledger.clone()), || true).await?;
+        self.applier.install(self.generation, meta, *ledger)
     }
 
-    /// Reads the snapshot for a follower; the transfer counts as in flight until the body is
+    /// Opens the snapshot for a follower; the transfer counts as in flight until the body is
     /// dropped. An unreadable snapshot is rebuilt from the current state.
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        let sending = self.store.sends.start();
-        let latest = match self.store.latest().await {
-            Ok(latest) => latest,
+        match self.store.open_latest().await {
+            Ok(latest) => Ok(latest),
             Err(error) => {
                 tracing::error!(group = %self.store.group, %error, "snapshot is unreadable; rebuilding it");
                 // Applies are blocked meanwhile, so the build must wait neither for this transfer
                 // nor for disk space. On a full disk the node stops instead.
                 let mut builder = self.get_snapshot_builder().await;
                 builder.wanted = Weak::new();
-                Some(builder.build_snapshot().await?)
+                builder.build_snapshot().await.map(Some)
             }
-        };
-        Ok(latest
-            .map(|Snapshot { meta, snapshot }| Snapshot { meta, snapshot: sending.hold(snapshot) }))
+        }
     }
 }
 
@@ -285,32 +297,31 @@ pub(crate) struct Builder<RT: AsyncRuntime, D: Disk> {
     frozen: FrozenState,
     store: Arc<SnapshotStore<RT, D>>,
     wanted: Weak<()>,
-    /// Whether the whole body is kept in memory and returned, rather than only written.
+    /// Whether the snapshot is opened for sending, rather than only written.
     returns_body: bool,
 }
 
 impl<RT: AsyncRuntime, D: Disk> RaftSnapshotBuilder<Tc<RT>> for Builder<RT, D> {
-    type SnapshotData = Bytes;
+    type SnapshotData = SnapshotBody;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        let ledger = self.frozen.ledger.clone();
+        let ledger = Arc::new(self.frozen.ledger.clone());
         let meta = self.frozen.meta.clone();
         let is_wanted = || self.wanted.strong_count() > 0;
-        let mut body = Bytes::new();
-        if self.returns_body {
-            body = run_blocking::<RT, _>(move || ledger.snapshot()).await?;
-            self.store.write(&meta, body.clone(), is_wanted).await?;
-        } else {
-            let parts = run_blocking::<RT, _>(move || ledger.snapshot_parts()).await?;
-            self.store.write_parts(&meta, (parts.total_bytes(), parts), is_wanted).await?;
-        }
+        self.store.write(&meta, ledger, is_wanted).await?;
+
         // openraft purges the log when this returns, so wait for transfers of older snapshots.
         // A build that returns its body replaces a snapshot that the caller itself may still hold.
         let must_wait = self.store.sends.supersede();
         while !self.returns_body && must_wait() && is_wanted() {
             RT::sleep(POLL_INTERVAL).await;
         }
-        Ok(Snapshot { meta, snapshot: body })
+
+        if self.returns_body {
+            let latest = self.store.open_latest().await?;
+            return latest.ok_or_else(|| io::Error::other("the new snapshot has disappeared"));
+        }
+        Ok(Snapshot { meta, snapshot: SnapshotBody::Stored })
     }
 }
 

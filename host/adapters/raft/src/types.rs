@@ -14,6 +14,8 @@ use openraft_rt::{AsyncRuntime, Mpsc, Oneshot};
 use quorate_ledger::Outcome;
 use quorate_types::{Index, NodeId, Term};
 
+use crate::snapshot::SnapshotBody;
+
 /// One leader per term (Raft paper, 5.2); openraft's default would allow several.
 pub(crate) type LeaderId = leader_id_std::LeaderId<u64, u64>;
 pub(crate) type CommittedLeaderId = leader_id_std::CommittedLeaderId<u64>;
@@ -24,7 +26,7 @@ pub(crate) type Entry = openraft::Entry<CommittedLeaderId, Payload>;
 pub(crate) type Membership = openraft::Membership<u64, ()>;
 pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, Membership>;
-pub(crate) type Snapshot = openraft::Snapshot<CommittedLeaderId, Membership, Bytes>;
+pub(crate) type Snapshot = openraft::Snapshot<CommittedLeaderId, Membership, SnapshotBody>;
 
 pub(crate) type OneshotTx<RT, T> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<T>;
 pub(crate) type OneshotRx<RT, T> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Receiver<T>;

@@ -25,7 +25,7 @@ use crate::rpc::message::{
 use crate::rpc::outbox::{Outbox, RequestError};
 use crate::rpc::pipeline::Pipeline;
 use crate::settings::{BACKOFF, CHUNK_RETRY, Timing};
-use crate::state_machine::run_blocking;
+use crate::snapshot::SnapshotBody;
 use crate::types::{LogId, Snapshot, Tc, Vote};
 
 /// Size of a snapshot chunk. Each chunk waits for the previous reply, so a transfer occupies one
@@ -136,13 +136,13 @@ impl<RT: AsyncRuntime> Client<RT> {
         snapshot: Snapshot,
         timeout: Duration,
     ) -> Result<SnapshotResponse<Tc<RT>>, RPCError<Tc<RT>>> {
-        let Snapshot { meta, snapshot: body } = snapshot;
+        let Snapshot { meta, snapshot: SnapshotBody::Outgoing(mut body) } = snapshot else {
+            unreachable!("openraft sends only what `get_current_snapshot` returns");
+        };
         let (last, membership) = (meta.last_log_id, meta.last_membership);
-        let whole = body.clone();
-        let hashed = run_blocking::<RT, _>(move || snapshot_id(last.as_ref(), &whole)).await;
-        let transfer = hashed.map_err(|_stopped| unreachable(RequestError::Gone))?;
+        let transfer = snapshot_id(last.as_ref(), body.bytes, body.sum);
         let head = Some(Box::new(SnapshotHead { vote, last, membership }));
-        let (total, data) = (to_u64(body.len()), Bytes::new());
+        let (total, data) = (to_u64(body.bytes), Bytes::new());
         let header = Chunk { transfer, offset: 0, total, head, data, sum: 0 };
         let mut chunk = header.clone();
         let mut may_send = RT::Instant::now();
@@ -150,7 +150,7 @@ impl<RT: AsyncRuntime> Client<RT> {
             let sent = chunk.offset + to_u64(chunk.data.len());
             let is_head = chunk.head.is_some();
             // The reply to the last chunk, or to a header that resumes, awaits the installation.
-            let installed = if is_head || sent == total { body.len() } else { 0 };
+            let installed = if is_head || sent == total { body.bytes } else { 0 };
             let timeout = timeout + send_duration(installed, INSTALL_BYTES_PER_S);
             let reply = match self.send_chunk(chunk, timeout).await {
                 Ok(reply) => reply,
@@ -174,20 +174,17 @@ impl<RT: AsyncRuntime> Client<RT> {
                 // The chunk did not arrive intact. The next attempt resumes from this offset.
                 break;
             }
-            let (data, sum) = chunk_at(&body, offset);
+            // The next attempt finds the file corrupt, and rebuilds it.
+            let data = body.chunk_at(offset, CHUNK_BYTES).await;
+            let data =
+                data.map_err(|error| RPCError::Unreachable(Unreachable::from_string(error)))?;
+            let sum = crc32fast::hash(&data);
             RT::sleep_until(may_send).await;
             may_send = RT::Instant::now() + send_duration(data.len(), self.snapshot_bytes_per_s);
             chunk = Chunk { transfer, offset, total, head: None, data, sum };
         }
         Err(unreachable(RequestError::UnexpectedReply))
     }
-}
-
-fn chunk_at(body: &Bytes, offset: u64) -> (Bytes, u32) {
-    let from = usize::try_from(offset).unwrap_or(usize::MAX).min(body.len());
-    let data = body.slice(from..body.len().min(from + CHUNK_BYTES));
-    let sum = crc32fast::hash(&data);
-    (data, sum)
 }
 
 fn send_duration(bytes: usize, bytes_per_s: u64) -> Duration {
@@ -200,12 +197,12 @@ pub(crate) fn to_u64(length: usize) -> u64 {
 }
 
 /// A snapshot's id: the body's CRC-32 in the high half, that of its position and length in the low.
-pub(crate) fn snapshot_id(last: Option<&LogId>, body: &[u8]) -> u64 {
+pub(crate) fn snapshot_id(last: Option<&LogId>, body_bytes: usize, body_sum: u32) -> u64 {
     let mut position = Vec::with_capacity(24);
     position.put_u64(last.map_or(0, |last| last.leader_id.term));
     position.put_u64(last.map_or(u64::MAX, |last| last.index));
-    position.put_u64(to_u64(body.len()));
-    u64::from(crc32fast::hash(body)) << 32 | u64::from(crc32fast::hash(&position))
+    position.put_u64(to_u64(body_bytes));
+    u64::from(body_sum) << 32 | u64::from(crc32fast::hash(&position))
 }
 
 fn unreachable<RT: AsyncRuntime>(error: RequestError) -> RPCError<Tc<RT>> {
@@ -213,7 +210,7 @@ fn unreachable<RT: AsyncRuntime>(error: RequestError) -> RPCError<Tc<RT>> {
 }
 
 impl<RT: AsyncRuntime> RaftNetworkV2<Tc<RT>> for Client<RT> {
-    type SnapshotData = Bytes;
+    type SnapshotData = SnapshotBody;
 
     /// Unused: openraft calls `stream_append` instead.
     async fn append_entries(

@@ -1,4 +1,4 @@
-//! Reassembles an incoming snapshot from its chunks.
+//! Puts the chunks of an incoming snapshot in order.
 //!
 //! A transfer starts with a header that carries the snapshot id and no data; the reply gives the
 //! offset to resume from. Received data survives a lost connection, so any leader that sends the
@@ -7,10 +7,13 @@
 //! the id contains that of the whole body. Memory grows only as data arrives, and an oversized
 //! snapshot is rejected at its header.
 
-use bytes::{Bytes, BytesMut};
+use std::sync::Arc;
+
 use crc32fast::Hasher;
+use quorate_ledger::Ledger;
 use quorate_types::NodeId;
 
+use super::decode::Decoder;
 use crate::rpc::client::to_u64;
 use crate::rpc::message::{Chunk, Received, SnapshotHead};
 use crate::types::Vote;
@@ -19,15 +22,13 @@ use crate::types::Vote;
 /// rejected its leader's snapshot could never catch up.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 36;
 
-/// The factor by which the buffer grows. Untouched pages are free, whereas doubling would copy
-/// hundreds of megabytes on the thread that answers heartbeats.
-const GROWTH: usize = 4096;
-
-#[derive(Debug, PartialEq)]
+#[derive(Debug)]
 pub(crate) enum Step {
     Reply(Received),
+    /// Decode the new data before the reply, so that the sender cannot run ahead of the decoder.
+    Decode(Arc<Decoder>, Received),
     /// The snapshot is complete: install it, then call `finished`.
-    Install(Box<SnapshotHead>, Bytes),
+    Install(Box<SnapshotHead>, Arc<Decoder>),
     /// The reply is sent when the installation ends.
     Wait,
 }
@@ -35,7 +36,8 @@ pub(crate) enum Step {
 enum Stage {
     Receiving {
         head: Box<SnapshotHead>,
-        body: BytesMut,
+        body: Arc<Decoder>,
+        received: u64,
         sum: Hasher,
     },
     /// Holds the id of the latest request, which gets the result.
@@ -53,10 +55,17 @@ struct IncomingSnapshot {
 }
 
 /// The one snapshot being received. Only one leader sends at a time, so a new transfer replaces it.
-#[derive(Default)]
-pub(crate) struct SnapshotReceiver(Option<IncomingSnapshot>);
+pub(crate) struct SnapshotReceiver {
+    incoming: Option<IncomingSnapshot>,
+    /// The group's ledger before its first entry.
+    empty: Box<Ledger>,
+}
 
 impl SnapshotReceiver {
+    pub(crate) fn new(empty: Ledger) -> Self {
+        Self { incoming: None, empty: Box::new(empty) }
+    }
+
     /// Handles a chunk that `from` sent as request `id`.
     pub(crate) fn take(&mut self, from: NodeId, id: u64, mut chunk: Chunk) -> Step {
         if crc32fast::hash(&chunk.data) != chunk.sum {
@@ -70,13 +79,13 @@ impl SnapshotReceiver {
             }
             self.start(from, &chunk, head);
         }
-        let Some(incoming) = self.0.as_mut() else { return Step::Reply(Received::Refused) };
+        let Some(incoming) = self.incoming.as_mut() else { return Step::Reply(Received::Refused) };
         if (incoming.from, incoming.transfer) != (from, chunk.transfer) {
             return Step::Reply(Received::Refused);
         }
         let step = incoming.take(id, chunk);
-        if step == Step::Reply(Received::Refused) {
-            self.0 = None;
+        if matches!(step, Step::Reply(Received::Refused)) {
+            self.incoming = None;
         }
         step
     }
@@ -84,15 +93,17 @@ impl SnapshotReceiver {
     /// Resumes a partly received snapshot, or starts a new one.
     fn start(&mut self, from: NodeId, chunk: &Chunk, head: Box<SnapshotHead>) {
         let Chunk { transfer, total, .. } = *chunk;
-        let known = self.0.as_mut().filter(|old| (old.transfer, old.total) == (transfer, total));
+        let known =
+            self.incoming.as_mut().filter(|old| (old.transfer, old.total) == (transfer, total));
         match known.map(|incoming| (&mut incoming.from, &mut incoming.stage)) {
             Some((sender, Stage::Receiving { head: old_head, .. })) => {
                 (*sender, *old_head) = (from, head);
             }
             Some((sender, Stage::Installing { .. })) => *sender = from,
             Some((_, Stage::Installed(_))) | None => {
-                let stage = Stage::Receiving { head, body: BytesMut::new(), sum: Hasher::new() };
-                self.0 = Some(IncomingSnapshot { from, transfer, total, stage });
+                let body = Decoder::new(&self.empty);
+                let stage = Stage::Receiving { head, body, received: 0, sum: Hasher::new() };
+                self.incoming = Some(IncomingSnapshot { from, transfer, total, stage });
             }
         }
     }
@@ -104,11 +115,11 @@ impl SnapshotReceiver {
         transfer: u64,
         vote: Option<Vote>,
     ) -> Option<(NodeId, u64, Received)> {
-        let incoming = self.0.as_mut().filter(|incoming| incoming.transfer == transfer)?;
+        let incoming = self.incoming.as_mut().filter(|incoming| incoming.transfer == transfer)?;
         let Stage::Installing { request_id } = incoming.stage else { return None };
         let from = incoming.from;
         let Some(vote) = vote else {
-            self.0 = None;
+            self.incoming = None;
             return Some((from, request_id, Received::Refused));
         };
         incoming.stage = Stage::Installed(vote);
@@ -118,37 +129,41 @@ impl SnapshotReceiver {
 
 impl IncomingSnapshot {
     fn take(&mut self, id: u64, chunk: Chunk) -> Step {
-        let (head, body, sum) = match &mut self.stage {
+        let (head, body, received, sum) = match &mut self.stage {
             Stage::Installed(vote) => return Step::Reply(Received::Installed(*vote)),
             Stage::Installing { request_id } => {
                 *request_id = id;
                 return Step::Wait;
             }
-            Stage::Receiving { head, body, sum } => (head, body, sum),
+            Stage::Receiving { head, body, received, sum } => (head, body, received, sum),
         };
         let end = chunk.offset.saturating_add(to_u64(chunk.data.len()));
         if chunk.total != self.total || end > self.total {
             return Step::Reply(Received::Refused);
         }
-        if chunk.offset == to_u64(body.len()) {
+
+        let is_next = chunk.offset == *received && !chunk.data.is_empty();
+        if is_next {
             sum.update(&chunk.data);
-            if body.capacity() - body.len() < chunk.data.len() {
-                let missing = usize::try_from(self.total - chunk.offset).unwrap_or(usize::MAX);
-                body.reserve(missing.min((body.len() + chunk.data.len()).saturating_mul(GROWTH)));
-            }
-            body.extend_from_slice(&chunk.data);
+            body.enqueue(chunk.data);
+            *received = end;
         }
-        let received = to_u64(body.len());
-        if received < self.total {
-            return Step::Reply(Received::Upto(received));
+        if *received < self.total {
+            let reply = Received::Upto(*received);
+            return if is_next {
+                Step::Decode(Arc::clone(body), reply)
+            } else {
+                Step::Reply(reply)
+            };
         }
+
         if u64::from(sum.clone().finalize()) != self.transfer >> 32 {
             tracing::warn!(from = %self.from, "snapshot checksum mismatch");
             return Step::Reply(Received::Refused);
         }
-        let (head, body) = (head.clone(), std::mem::take(body).freeze());
+        let install = Step::Install(head.clone(), Arc::clone(body));
         self.stage = Stage::Installing { request_id: id };
-        Step::Install(head, body)
+        install
     }
 }
 
@@ -160,12 +175,31 @@ fn is_valid(head: &SnapshotHead, total: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use quorate_types::Faults;
+
     use super::*;
     use crate::rpc::client::snapshot_id;
     use crate::types::{CommittedLeaderId, LogId, StoredMembership};
 
     const FROM: NodeId = NodeId(1);
     const WHOLE: &[u8] = b"abcdefgh";
+
+    /// A step, with the bytes that its decoder has got.
+    #[derive(Debug, PartialEq)]
+    enum Taken {
+        Reply(Received),
+        Install(Box<SnapshotHead>, Vec<u8>),
+        Wait,
+    }
+
+    fn take(receiver: &mut SnapshotReceiver, from: NodeId, id: u64, chunk: Chunk) -> Taken {
+        match receiver.take(from, id, chunk) {
+            Step::Reply(reply) | Step::Decode(_, reply) => Taken::Reply(reply),
+            Step::Install(head, body) => Taken::Install(head, body.pending()),
+            Step::Wait => Taken::Wait,
+        }
+    }
 
     fn last(term: u64) -> LogId {
         LogId::new(CommittedLeaderId::new(term), 9)
@@ -178,7 +212,7 @@ mod tests {
     }
 
     fn header(whole: &[u8]) -> Chunk {
-        let transfer = snapshot_id(Some(&last(2)), whole);
+        let transfer = snapshot_id(Some(&last(2)), whole.len(), crc32fast::hash(whole));
         let (head, data) = (Some(head(2)), Bytes::new());
         Chunk { transfer, offset: 0, total: to_u64(whole.len()), head, data, sum: 0 }
     }
@@ -189,90 +223,94 @@ mod tests {
         Chunk { offset: to_u64(from), head: None, data, sum, ..header(WHOLE) }
     }
 
-    fn upto(offset: u64) -> Step {
-        Step::Reply(Received::Upto(offset))
+    fn upto(offset: u64) -> Taken {
+        Taken::Reply(Received::Upto(offset))
     }
 
-    const REFUSED: Step = Step::Reply(Received::Refused);
+    const REFUSED: Taken = Taken::Reply(Received::Refused);
 
     #[test]
     fn reassembles_snapshot_despite_duplicate_chunks() {
-        let mut receiver = SnapshotReceiver::default();
+        let mut receiver = SnapshotReceiver::new(Ledger::new(&Faults::none()));
         let transfer = header(WHOLE).transfer;
-        assert_eq!(receiver.take(FROM, 1, header(WHOLE)), upto(0));
-        assert_eq!(receiver.take(FROM, 2, chunk(0, 3)), upto(3));
-        assert_eq!(receiver.take(FROM, 3, chunk(0, 3)), upto(3), "duplicate chunk");
-        assert_eq!(receiver.take(FROM, 4, chunk(3, 6)), upto(6));
-        let install = Step::Install(head(2), Bytes::from_static(WHOLE));
-        assert_eq!(receiver.take(FROM, 5, chunk(6, 8)), install);
-        assert_eq!(receiver.take(FROM, 6, chunk(6, 8)), Step::Wait);
+        assert_eq!(take(&mut receiver, FROM, 1, header(WHOLE)), upto(0));
+        assert_eq!(take(&mut receiver, FROM, 2, chunk(0, 3)), upto(3));
+        assert_eq!(take(&mut receiver, FROM, 3, chunk(0, 3)), upto(3), "duplicate chunk");
+        assert_eq!(take(&mut receiver, FROM, 4, chunk(3, 6)), upto(6));
+        let install = Taken::Install(head(2), WHOLE.to_vec());
+        assert_eq!(take(&mut receiver, FROM, 5, chunk(6, 8)), install);
+        assert_eq!(take(&mut receiver, FROM, 6, chunk(6, 8)), Taken::Wait);
         let vote = Vote::new_committed(3, 1);
         let installed = Received::Installed(vote);
         assert_eq!(receiver.finished(transfer, Some(vote)), Some((FROM, 6, installed)));
-        assert_eq!(receiver.take(FROM, 7, chunk(6, 8)), Step::Reply(installed));
-        assert_eq!(receiver.take(FROM, 8, header(WHOLE)), upto(0), "a new header restarts");
+        assert_eq!(take(&mut receiver, FROM, 7, chunk(6, 8)), Taken::Reply(installed));
+        assert_eq!(take(&mut receiver, FROM, 8, header(WHOLE)), upto(0), "a new header restarts");
     }
 
     #[test]
     fn empty_snapshot_installs_from_header() {
-        let mut receiver = SnapshotReceiver::default();
-        let install = Step::Install(head(2), Bytes::new());
-        assert_eq!(receiver.take(FROM, 1, header(b"")), install);
+        let mut receiver = SnapshotReceiver::new(Ledger::new(&Faults::none()));
+        let install = Taken::Install(head(2), Vec::new());
+        assert_eq!(take(&mut receiver, FROM, 1, header(b"")), install);
     }
 
     #[test]
     fn transfer_resumes_with_any_sender() {
-        let mut receiver = SnapshotReceiver::default();
-        assert_eq!(receiver.take(FROM, 1, header(WHOLE)), upto(0));
-        assert_eq!(receiver.take(FROM, 2, chunk(0, 6)), upto(6));
+        let mut receiver = SnapshotReceiver::new(Ledger::new(&Faults::none()));
+        assert_eq!(take(&mut receiver, FROM, 1, header(WHOLE)), upto(0));
+        assert_eq!(take(&mut receiver, FROM, 2, chunk(0, 6)), upto(6));
         let next = NodeId(2);
-        assert_eq!(receiver.take(next, 3, chunk(6, 8)), REFUSED, "no header from this sender");
-        assert_eq!(receiver.take(next, 4, header(WHOLE)), upto(6));
-        assert_eq!(receiver.take(FROM, 5, chunk(6, 8)), REFUSED, "the sender changed");
-        let install = Step::Install(head(2), Bytes::from_static(WHOLE));
-        assert_eq!(receiver.take(next, 6, chunk(6, 8)), install);
+        assert_eq!(
+            take(&mut receiver, next, 3, chunk(6, 8)),
+            REFUSED,
+            "no header from this sender"
+        );
+        assert_eq!(take(&mut receiver, next, 4, header(WHOLE)), upto(6));
+        assert_eq!(take(&mut receiver, FROM, 5, chunk(6, 8)), REFUSED, "the sender changed");
+        let install = Taken::Install(head(2), WHOLE.to_vec());
+        assert_eq!(take(&mut receiver, next, 6, chunk(6, 8)), install);
     }
 
     #[test]
     fn gaps_are_rerequested_and_invalid_chunks_rejected() {
-        let mut receiver = SnapshotReceiver::default();
-        assert_eq!(receiver.take(FROM, 1, chunk(3, 6)), REFUSED, "no head");
-        assert_eq!(receiver.take(FROM, 2, header(WHOLE)), upto(0));
-        assert_eq!(receiver.take(FROM, 3, chunk(6, 8)), upto(0), "a gap");
+        let mut receiver = SnapshotReceiver::new(Ledger::new(&Faults::none()));
+        assert_eq!(take(&mut receiver, FROM, 1, chunk(3, 6)), REFUSED, "no head");
+        assert_eq!(take(&mut receiver, FROM, 2, header(WHOLE)), upto(0));
+        assert_eq!(take(&mut receiver, FROM, 3, chunk(6, 8)), upto(0), "a gap");
         let longer = Chunk { total: 7, ..chunk(6, 8) };
-        assert_eq!(receiver.take(FROM, 4, longer), REFUSED);
+        assert_eq!(take(&mut receiver, FROM, 4, longer), REFUSED);
         let large = Chunk { total: SNAPSHOT_BYTES_MAX + 1, ..header(WHOLE) };
-        assert_eq!(receiver.take(FROM, 5, large), REFUSED);
+        assert_eq!(take(&mut receiver, FROM, 5, large), REFUSED);
         let ahead = Chunk { head: Some(head(4)), ..header(WHOLE) };
-        assert_eq!(receiver.take(FROM, 6, ahead), REFUSED, "newer than its leader");
+        assert_eq!(take(&mut receiver, FROM, 6, ahead), REFUSED, "newer than its leader");
     }
 
     #[test]
     fn checksums_cover_chunks_and_whole_body() {
-        let mut receiver = SnapshotReceiver::default();
-        assert_eq!(receiver.take(FROM, 1, header(WHOLE)), upto(0));
-        assert_eq!(receiver.take(FROM, 2, chunk(0, 3)), upto(3));
+        let mut receiver = SnapshotReceiver::new(Ledger::new(&Faults::none()));
+        assert_eq!(take(&mut receiver, FROM, 1, header(WHOLE)), upto(0));
+        assert_eq!(take(&mut receiver, FROM, 2, chunk(0, 3)), upto(3));
         let flipped = Chunk { data: Bytes::from_static(b"xyz"), ..chunk(3, 6) };
-        assert_eq!(receiver.take(FROM, 3, flipped), REFUSED);
-        assert_eq!(receiver.take(FROM, 4, chunk(3, 6)), upto(6), "valid data is retained");
+        assert_eq!(take(&mut receiver, FROM, 3, flipped), REFUSED);
+        assert_eq!(take(&mut receiver, FROM, 4, chunk(3, 6)), upto(6), "valid data is retained");
         // Every chunk matches its own checksum, but the body does not match the snapshot id.
         let data = Bytes::from_static(b"xy");
         let other = Chunk { sum: crc32fast::hash(&data), data, ..chunk(6, 8) };
-        assert_eq!(receiver.take(FROM, 5, other), REFUSED);
-        assert_eq!(receiver.take(FROM, 6, chunk(0, 3)), REFUSED, "forgotten since");
+        assert_eq!(take(&mut receiver, FROM, 5, other), REFUSED);
+        assert_eq!(take(&mut receiver, FROM, 6, chunk(0, 3)), REFUSED, "forgotten since");
     }
 
     #[test]
     fn newer_snapshot_replaces_older() {
-        let mut receiver = SnapshotReceiver::default();
+        let mut receiver = SnapshotReceiver::new(Ledger::new(&Faults::none()));
         let older = header(b"older").transfer;
-        assert_eq!(receiver.take(FROM, 1, header(b"older")), upto(0));
-        assert_eq!(receiver.take(FROM, 2, header(WHOLE)), upto(0));
-        let install = Step::Install(head(2), Bytes::from_static(WHOLE));
-        assert_eq!(receiver.take(FROM, 3, chunk(0, 8)), install);
+        assert_eq!(take(&mut receiver, FROM, 1, header(b"older")), upto(0));
+        assert_eq!(take(&mut receiver, FROM, 2, header(WHOLE)), upto(0));
+        let install = Taken::Install(head(2), WHOLE.to_vec());
+        assert_eq!(take(&mut receiver, FROM, 3, chunk(0, 8)), install);
         assert_eq!(receiver.finished(older, None), None, "the older one is ignored");
         let refused = Some((FROM, 3, Received::Refused));
         assert_eq!(receiver.finished(header(WHOLE).transfer, None), refused);
-        assert_eq!(receiver.take(FROM, 4, chunk(6, 8)), REFUSED);
+        assert_eq!(take(&mut receiver, FROM, 4, chunk(6, 8)), REFUSED);
     }
 }

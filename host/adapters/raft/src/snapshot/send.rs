@@ -1,4 +1,4 @@
-//! Defers new snapshots while one is being sent to a follower.
+//! Reads a snapshot for a follower, and defers new snapshots meanwhile.
 //!
 //! openraft purges the log after each new snapshot. A follower that was receiving an older one
 //! would then find no entries after it and need another snapshot, indefinitely under load. So from
@@ -9,7 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use openraft::base::BoxFuture;
 use parking_lot::Mutex;
+use quorate_storage::{SnapshotError, SnapshotReader};
+use quorate_types::DiskFile;
 
 /// One group's snapshot transfers. The atomics are independent, so relaxed ordering suffices.
 #[derive(Debug, Default)]
@@ -27,21 +30,49 @@ pub(crate) struct SendGuard {
     _snapshot: Arc<()>,
 }
 
-struct GuardedBody {
-    body: Bytes,
-    _sending: SendGuard,
+/// A snapshot's file, without the type of its disk.
+pub(crate) trait BodyFile: Send {
+    fn read_part(&mut self, offset: usize) -> BoxFuture<'_, Result<Bytes, SnapshotError>>;
 }
 
-impl AsRef<[u8]> for GuardedBody {
-    fn as_ref(&self) -> &[u8] {
-        &self.body
+impl<F: DiskFile> BodyFile for SnapshotReader<F> {
+    fn read_part(&mut self, offset: usize) -> BoxFuture<'_, Result<Bytes, SnapshotError>> {
+        Box::pin(self.part_at(offset))
     }
 }
 
-impl SendGuard {
-    /// Wraps `body` so that the transfer stays in flight while any slice of it is alive.
-    pub(crate) fn hold(self, body: Bytes) -> Bytes {
-        Bytes::from_owner(GuardedBody { body, _sending: self })
+/// An open and verified snapshot. Its transfer is in flight until this is dropped.
+pub(crate) struct OutgoingBody {
+    pub(crate) file: Box<dyn BodyFile>,
+    pub(crate) bytes: usize,
+    /// The CRC-32 of the whole body.
+    pub(crate) sum: u32,
+    _sending: SendGuard,
+}
+
+impl OutgoingBody {
+    /// Reads the whole file once, because a transfer's id contains the checksum of its body.
+    pub(crate) async fn open<F: DiskFile>(
+        mut reader: SnapshotReader<F>,
+        sending: SendGuard,
+    ) -> Result<Self, SnapshotError> {
+        let bytes = reader.remaining();
+        let mut sum = crc32fast::Hasher::new();
+        while let Some(part) = reader.next_part().await? {
+            sum.update(&part);
+        }
+        Ok(Self { file: Box::new(reader), bytes, sum: sum.finalize(), _sending: sending })
+    }
+
+    /// Up to `bytes_max` bytes from `offset` on.
+    pub(crate) async fn chunk_at(
+        &mut self,
+        offset: u64,
+        bytes_max: usize,
+    ) -> Result<Bytes, SnapshotError> {
+        let mut part = self.file.read_part(usize::try_from(offset).unwrap_or(usize::MAX)).await?;
+        part.truncate(bytes_max);
+        Ok(part)
     }
 }
 
@@ -84,15 +115,11 @@ mod tests {
         assert!(!sends.blocks_new_snapshots());
         let [one, other] = [sends.start(), sends.start()];
         drop(one);
-        let body = other.hold(Bytes::from_static(b"state"));
-        let part = body.slice(1..3);
-        drop(body);
-        assert_eq!(&*part, b"ta");
         assert!(sends.blocks_new_snapshots());
         sends.set_log_too_large(true);
         assert!(!sends.blocks_new_snapshots());
         sends.set_log_too_large(false);
-        drop(part);
+        drop(other);
         assert!(!sends.blocks_new_snapshots());
     }
 

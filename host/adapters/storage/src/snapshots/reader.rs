@@ -5,7 +5,7 @@ use quorate_types::DiskFile;
 
 use super::{
     BLOCK_BYTES, CHECKSUM_BYTES, HEADER_BYTES, READ_BYTES, SnapshotError, SnapshotHeader,
-    SnapshotMeta, checksum, corrupt,
+    SnapshotMeta, checksum, corrupt, length,
 };
 use crate::disk_error::failed;
 
@@ -23,7 +23,10 @@ pub struct SnapshotReader<F> {
     offset: usize,
     buffered: Bytes,
     next_block: u64,
+    body_bytes: usize,
     body_left: usize,
+    /// The file offset and the block number at which the body starts.
+    body_start: (usize, u64),
 }
 
 impl<F: DiskFile> SnapshotReader<F> {
@@ -41,10 +44,13 @@ impl<F: DiskFile> SnapshotReader<F> {
             offset: HEADER_BYTES,
             buffered: Bytes::new(),
             next_block: 0,
+            body_bytes: header.body_bytes,
             body_left: header.body_bytes,
+            body_start: (HEADER_BYTES, 0),
         };
 
         let membership = reader.blocks(header.membership_bytes).await?;
+        reader.body_start = (reader.offset, reader.next_block);
         Ok((SnapshotMeta { index: header.index, term: header.term, membership }, reader))
     }
 
@@ -62,6 +68,21 @@ impl<F: DiskFile> SnapshotReader<F> {
         let part = self.blocks(self.body_left.min(PART_BYTES)).await?;
         self.body_left -= part.len();
         Ok(Some(part))
+    }
+
+    /// The part of the body that starts at `offset`, which is empty at the end of the body.
+    pub async fn part_at(&mut self, offset: usize) -> Result<Bytes, SnapshotError> {
+        let offset = offset.min(self.body_bytes);
+        let skipped_blocks = offset / BLOCK_BYTES;
+        let (start, first_block) = self.body_start;
+
+        self.offset = start + skipped_blocks * (BLOCK_BYTES + CHECKSUM_BYTES);
+        self.next_block = first_block + length(skipped_blocks);
+        self.body_left = self.body_bytes - skipped_blocks * BLOCK_BYTES;
+        self.buffered = Bytes::new();
+
+        let part = self.next_part().await?.unwrap_or_default();
+        Ok(part.slice(offset % BLOCK_BYTES..))
     }
 
     pub(super) async fn into_body(mut self) -> Result<Bytes, SnapshotError> {

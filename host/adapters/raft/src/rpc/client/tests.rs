@@ -2,11 +2,13 @@
 
 use parking_lot::Mutex;
 use quorate_sim_runtime::{SimInstant, SimRuntime};
-use quorate_types::{GroupId, Network, SendError};
+use quorate_storage::{MemoryDisk, Snapshots};
+use quorate_types::{GroupId, Index, Network, SendError, Term};
 
 use super::*;
 use crate::rpc::message::Frame;
 use crate::settings::Profile;
+use crate::snapshot::send::{ActiveSends, OutgoingBody};
 use crate::types::SnapshotMeta;
 
 const PEER: NodeId = NodeId(2);
@@ -64,13 +66,25 @@ impl MockPeer {
     }
 }
 
+async fn outgoing(body: Bytes) -> Snapshot {
+    let store = Snapshots::open(MemoryDisk::new()).await.expect("a fresh disk");
+    let meta =
+        quorate_storage::SnapshotMeta { index: Index(1), term: Term(1), membership: Bytes::new() };
+    store.write(GroupId(0), meta, body).await.expect("written");
+
+    let (_meta, reader) = store.open_latest(GroupId(0)).await.expect("read").expect("there is one");
+    let sending = Arc::<ActiveSends>::default().start();
+    let body = OutgoingBody::open(reader, sending).await.expect("valid");
+    Snapshot { meta: SnapshotMeta::default(), snapshot: SnapshotBody::Outgoing(body) }
+}
+
 /// Sends 3.5 chunks to a scripted peer and checks the rate limit. Returns whether the snapshot was
 /// installed, and the chunks sent.
 fn send(answers: &[Received]) -> (bool, Vec<(u64, usize)>) {
     SimRuntime::with_seed(1).block_on(async {
         let (peer, client) = MockPeer::answering(answers);
         let body = Bytes::from(vec![7; 3 * CHUNK_BYTES + CHUNK_BYTES / 2]);
-        let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot: body };
+        let snapshot = outgoing(body).await;
         let (vote, started) = (Vote::new_committed(1, 1), SimInstant::now());
         let sent = client.send_snapshot(vote, snapshot, CHUNK_RETRY).await;
         let chunks = peer.chunks();
@@ -108,7 +122,7 @@ fn waits_for_disconnected_peer_and_retries_full_lane() {
         let (peer, client) = MockPeer::answering(&answers);
         let send = async || {
             let body = Bytes::from_static(b"state");
-            let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot: body };
+            let snapshot = outgoing(body).await;
             client.send_snapshot(vote, snapshot, CHUNK_RETRY).await.is_ok()
         };
         peer.0.lock().send_errors = vec![SendError::Unconnected; 50];
