@@ -192,6 +192,15 @@ async fn nodes_accept_jwts_through_an_outage_and_a_key_rotation() {
     assert_eq!(status(node, &issuer.mint(1, &json!({}))).await, 200);
     streams.assert_end().await;
     assert_eq!(status(node, &admin).await, 401);
+
+    // The server has not seen the new key, and is the first to get a ticket that rests on it.
+    let session = "/v1/sessions/chat/ada";
+    let request = http().post(format!("{node}{session}/tickets")).json(&json!({"allow": ["send"]}));
+    let issued = request.bearer_auth(issuer.mint(1, &json!({}))).send().await.expect("an answer");
+    let issued: Value = issued.json().await.expect("JSON");
+    let send = http().post(format!("{}{session}/turns", nodes[0])).json(&json!({"input": "hi"}));
+    let sent = send.bearer_auth(issued["token"].as_str().expect("a ticket")).send().await;
+    assert!(sent.expect("an answer").status().is_success());
 }
 
 async fn assert_bad_tokens_get_401(issuer: &MockIssuer, node: &str) {

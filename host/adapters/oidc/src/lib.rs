@@ -105,6 +105,16 @@ impl JwtVerifier for Verifier {
         })
     }
 
+    fn refresh_all(&self) -> BorrowedFuture<'_, bool> {
+        Box::pin(async {
+            let mut is_current = true;
+            for trusted in &self.trusted {
+                is_current &= trusted.keys.refresh().await;
+            }
+            is_current
+        })
+    }
+
     fn faults(&self) -> Vec<IssuerFault> {
         self.trusted.iter().filter_map(|it| Some(it.fault(it.keys.error()?))).collect()
     }

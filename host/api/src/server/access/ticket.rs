@@ -8,7 +8,7 @@ use quorate_signing::ticket::{self, TicketError};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::session::SessionId;
 use quorate_types::ticket::{TicketClaims, TicketIssuer, TicketVerb};
-use quorate_types::{GroupId, Request, RequestError};
+use quorate_types::{Digest, GroupId, Request, RequestError};
 
 use super::{Access, CATCH_UP_MS, cluster_now, denied};
 use crate::server::route::{Route, TicketUse};
@@ -53,10 +53,19 @@ pub(super) async fn authenticate(api: &Api, token: &str) -> Result<Access, ApiEr
                 return Err(issuer_ended());
             }
         }
-        TicketIssuer::Jwt(_) => {}
+        TicketIssuer::Jwt(key) => fetch_key(api, &key).await?,
     }
     check_valid(api, &claims)?;
     Ok(Access::Ticket(Arc::new(claims)))
+}
+
+/// The node that issued a ticket may know an OpenID issuer's new key before this node does.
+async fn fetch_key(api: &Api, key: &Digest) -> Result<(), RequestError> {
+    let Some(verifier) = &api.options.jwt else { return Ok(()) };
+    if verifier.has_key(key) || verifier.refresh_all().await || verifier.has_key(key) {
+        return Ok(());
+    }
+    Err(RequestError::Unavailable("this node cannot check the ticket".to_owned()))
 }
 
 fn issuer_ended() -> ApiError {

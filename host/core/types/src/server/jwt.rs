@@ -25,6 +25,9 @@ pub trait JwtVerifier: std::fmt::Debug + Send + Sync {
     /// Waits a few seconds at most for the current keys of the token's issuer.
     fn refresh(&self, token: &str) -> BorrowedFuture<'_, Result<(), IssuerFault>>;
 
+    /// Like [`Self::refresh`], for all issuers. Returns whether each has answered.
+    fn refresh_all(&self) -> BorrowedFuture<'_, bool>;
+
     /// The issuers whose last fetch has failed.
     fn faults(&self) -> Vec<IssuerFault>;
 
