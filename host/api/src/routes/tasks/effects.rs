@@ -51,10 +51,10 @@ impl LeasedTask<'_> {
     }
 
     async fn check_append(self, key: &str, items: &Payload) -> ApiResult<()> {
-        let blob = |digest| self.api.node.get_blob(digest);
+        let blob = |digest, _size| self.api.node.get_blob(digest);
         let items = match items {
             Payload::Inline(items) => items.clone(),
-            Payload::Blob { digest, .. } => blob(*digest).await?,
+            Payload::Blob { digest, size } => blob(*digest, *size).await?,
         };
         if !state_list::is_list(&items) {
             let detail = format!("the items to append to `{key}` are not a JSON array");

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_types::access::Role;
 use quorate_types::feature_level::FEATURE_LEVEL_SESSION_PACKS;
 use quorate_types::http::{SessionSignalled, SignalSession, StopTurn};
@@ -12,7 +14,8 @@ use quorate_types::service::{
 };
 use quorate_types::session::{SessionId, SessionPage, SessionSettings, SessionView, StatePage};
 use quorate_types::workflow::Signal;
-use quorate_types::{Payload, Request, TaskId, Token};
+use quorate_types::{Digest, Payload, Request, RequestError, TaskId, Token};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use super::effects::LeasedTask;
@@ -72,6 +75,34 @@ fn state_query(input: &Input) -> ApiResult<(StateQuery, Option<usize>)> {
     }
 }
 
+/// Charges the parts of a list to the node's budget for blobs in transit.
+struct ListBudget<'a> {
+    input: &'a Input,
+    permits: Mutex<Vec<OwnedSemaphorePermit>>,
+}
+
+impl<'a> ListBudget<'a> {
+    fn new(input: &'a Input) -> Self {
+        Self { input, permits: Mutex::default() }
+    }
+
+    async fn read(&self, digest: Digest, size: u64) -> Result<Bytes, RequestError> {
+        // Only the first part waits, or reads that hold a part each could wait for one another.
+        let is_first = self.permits.lock().is_empty();
+        let wait_ms = if is_first { self.input.deadline() } else { 0 };
+
+        match self.input.api.blob_permit(size, wait_ms).await {
+            Ok(permit) => self.permits.lock().push(permit),
+            Err(_full) if is_first => {
+                let what = "the buffer for blobs in transit".to_owned();
+                return Err(RequestError::Busy { what, retry_after_ms: 1_000 });
+            }
+            Err(_full) => {}
+        }
+        self.input.api.node.get_blob(digest).await
+    }
+}
+
 pub(crate) async fn state(input: &Input) -> ApiResult<Json<StatePage>> {
     let id = named(input)?;
     let (query, last) = state_query(input)?;
@@ -80,7 +111,8 @@ pub(crate) async fn state(input: &Input) -> ApiResult<Json<StatePage>> {
     let page = |query| {
         input.api.request_raw(op::session_state(id.clone(), query, consistency), input.deadline())
     };
-    let reader = StateReader { page, blob: |digest| input.api.node.get_blob(digest) };
+    let budget = ListBudget::new(input);
+    let reader = StateReader { page, blob: |digest, size| budget.read(digest, size) };
     Ok(Json(reader.read(&query, last).await?))
 }
 
@@ -91,7 +123,8 @@ pub(crate) async fn turn_state(input: &Input) -> ApiResult<Json<StatePage>> {
 
     let leased = LeasedTask { api: &input.api, task, token, deadline_ms: input.deadline() };
     let page = |query| leased.stored_state(query);
-    let reader = StateReader { page, blob: |digest| input.api.node.get_blob(digest) };
+    let budget = ListBudget::new(input);
+    let reader = StateReader { page, blob: |digest, size| budget.read(digest, size) };
     Ok(Json(reader.read(&query, last).await?))
 }
 

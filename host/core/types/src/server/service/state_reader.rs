@@ -17,7 +17,7 @@ const TRIES_MAX: usize = 16;
 pub struct StateReader<P, B> {
     /// Reads a page.
     pub page: P,
-    /// Reads a blob.
+    /// Reads a blob of a known size.
     pub blob: B,
 }
 
@@ -27,7 +27,7 @@ type Try<T> = Result<Option<T>, RequestError>;
 impl<P, B, PageFuture, BlobFuture> StateReader<P, B>
 where
     P: Fn(StateQuery) -> PageFuture + Sync,
-    B: Fn(Digest) -> BlobFuture + Sync,
+    B: Fn(Digest, u64) -> BlobFuture + Sync,
     PageFuture: Future<Output = Result<StatePage, RequestError>> + Send,
     BlobFuture: Future<Output = Result<Bytes, RequestError>> + Send,
 {
@@ -122,7 +122,7 @@ where
     async fn load(&self, value: &Payload) -> Result<Bytes, RequestError> {
         match value {
             Payload::Inline(bytes) => Ok(bytes.clone()),
-            Payload::Blob { digest, .. } => (self.blob)(*digest).await,
+            Payload::Blob { digest, size } => (self.blob)(*digest, *size).await,
         }
     }
 }

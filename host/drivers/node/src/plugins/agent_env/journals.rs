@@ -79,7 +79,7 @@ impl JournalEnv for AgentEnvironment {
                 Err(_lagging) => persist(|| read(query.clone(), Consistency::Linearizable)).await,
             }
         };
-        let blob = move |digest| {
+        let blob = move |digest, _size| {
             persist(move || async move { self.shared_env.service()?.get_blob(digest).await })
         };
 

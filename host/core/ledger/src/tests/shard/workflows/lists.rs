@@ -55,7 +55,7 @@ impl Blobs {
     ) -> Result<StatePage, RequestError> {
         let reader = StateReader {
             page: |query| ready(page(query)),
-            blob: |digest| ready(Ok(self.0[&digest].clone())),
+            blob: |digest, _size| ready(Ok(self.0[&digest].clone())),
         };
         let polled = pin!(reader.read(query, last)).poll(&mut Context::from_waker(Waker::noop()));
         let Poll::Ready(page) = polled else { unreachable!("nothing waits") };
