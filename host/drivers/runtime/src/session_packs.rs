@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::future::try_join_all;
 use openraft_rt::AsyncRuntime;
 use quorate_kernel::StoredPacks;
-use quorate_ledger::{ColdRead, Ledger, SessionDraft, ShardCommand};
+use quorate_ledger::{ColdRead, Ledger, PackError, SessionDraft, ShardCommand};
 use quorate_types::service::StreamId;
 use quorate_types::{Digest, Disk, Network, RequestError};
 
@@ -92,13 +93,28 @@ pub(crate) async fn load<RT: AsyncRuntime, D: Disk, W: Network>(
             ))
         };
 
+        // A part has its own checksum, so hashing its whole pack is needed only to repair that.
+        if let Some(content) = blobs.local_unverified(pack).await
+            && let Ok(loaded) = load_part::<RT>(read.clone(), content).await?
+        {
+            read = loaded;
+            continue;
+        }
+
         let content = blobs.get_existing(pack).await?;
         let content = content.ok_or_else(|| unreadable(&"no reachable server has a valid copy"))?;
-        let loaded = blocking::<RT, _>(move || {
-            let mut read = read.clone();
-            read.load(&content).map(|()| read)
-        });
-        read = loaded.await?.map_err(|error| unreadable(&error))?;
+        read = load_part::<RT>(read, content).await?.map_err(|error| unreadable(&error))?;
     }
     Ok(read)
+}
+
+async fn load_part<RT: AsyncRuntime>(
+    read: ColdRead,
+    content: Bytes,
+) -> Result<Result<ColdRead, PackError>, RequestError> {
+    blocking::<RT, _>(move || {
+        let mut read = read.clone();
+        read.load(&content).map(|()| read)
+    })
+    .await
 }

@@ -53,6 +53,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         Ok(blob.content().clone())
     }
 
+    /// This node's copy of a blob, for a reader that has its own checksum of what it uses.
+    pub(crate) async fn local_unverified(&self, digest: Digest) -> Option<Bytes> {
+        let (size, _nothing) = self.0.store.part(digest, 0, 0).await.ok()??;
+        let size = usize::try_from(size.min(BLOB_BYTES_MAX)).ok()?;
+        let (_size, content) = self.0.store.part(digest, 0, size).await.ok()??;
+        Some(content)
+    }
+
     /// Like `get`, but does not store a fetched blob.
     pub async fn read(&self, digest: Digest) -> Result<Bytes, RequestError> {
         Ok(self.find(digest).await?.content().clone())

@@ -25,7 +25,7 @@ const STATE_PART_BYTES: u64 = 1 << 20;
 /// A part of a stream ends with the turn that reaches this size. A reader that has fallen behind
 /// loads its part again for every window, so parts are small.
 const EVENTS_PART_BYTES: u64 = 256 << 10;
-/// A pack ends at this size, because reading one part reads and verifies the whole file.
+/// A pack ends at this size, because reading one part reads the whole file.
 const PACK_BYTES: u64 = 1 << 20;
 /// Bounds the size of a command, and the time that it takes to apply.
 const PACK_PARTS_MAX: usize = 500;
