@@ -405,7 +405,10 @@ impl Sessions {
 
     pub(super) fn restore(&mut self, record: SessionRecord, blobs: &mut Blobs, kv: &mut Kv) {
         match record {
-            SessionRecord::Session(session) => self.insert(session, kv),
+            SessionRecord::Session(mut session) => {
+                self.share_keys(Arc::make_mut(&mut session));
+                self.insert(session, kv);
+            }
             SessionRecord::Value(id, key, value) => {
                 self.count(&id, Size::default().with(&key, Some(&value)), Size::default(), kv);
                 self.replace_value(&self.shared_id(&id), key, Some(value), blobs);

@@ -23,6 +23,8 @@ pub(crate) type Values = Vec<(String, Bytes)>;
 
 /// The memory of a stub, apart from its keys. It decides admission, like the other overheads.
 const STUB_OVERHEAD_BYTES: u64 = 150;
+/// The sessions in which a stub looks for its keys.
+const NEIGHBOURS_MAX: usize = 4;
 
 pub(in crate::shard) fn values_checksum(id: &SessionId, values: &Values) -> u64 {
     checksum(values.iter().map(|(key, value)| {
@@ -113,6 +115,22 @@ impl Sessions {
         }
     }
 
+    /// Most sessions use the same few keys, so a stub shares the text of its neighbour's.
+    fn shared_key(&self, id: &SessionId, key: &str) -> Arc<str> {
+        let neighbours = self.records.range(..id.clone()).rev().take(NEIGHBOURS_MAX);
+        let stubs = neighbours.filter_map(|(_id, session)| session.cold.first());
+        let mut keys = stubs.flat_map(|stub| [&stub.first, &stub.last]);
+        keys.find(|known| ***known == *key).cloned().unwrap_or_else(|| key.into())
+    }
+
+    /// Lets a session from a snapshot share its keys.
+    pub(super) fn share_keys(&self, session: &mut Session) {
+        for stub in &mut session.cold {
+            stub.first = self.shared_key(&session.id, &stub.first);
+            stub.last = self.shared_key(&session.id, &stub.last);
+        }
+    }
+
     /// Replaces values of a session that has no current turn by a stub.
     pub(in crate::shard) fn freeze(
         &mut self,
@@ -127,8 +145,8 @@ impl Sessions {
         let keys = values.iter().filter(|(key, _value)| !is_segment(key));
         let stub = ColdValues {
             place,
-            first: first.as_str().into(),
-            last: last.as_str().into(),
+            first: self.shared_key(id, first),
+            last: self.shared_key(id, last),
             keys: u32::try_from(keys.count()).unwrap_or(u32::MAX),
             bytes: sizes.sum(),
         };
