@@ -271,3 +271,25 @@ async fn level_26_backup_is_verified_and_restored() {
     restore(&fixture);
     assert_opens_and_continues(&mut fixture).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn level_26_sessions_move_to_disk_by_themselves() {
+    let Some((_clocks, mut fixture, _seconds)) = unpack(ARCHIVE) else { return };
+    for node in 1..=3 {
+        let file = fixture.file(&format!("node-{node}/node.toml"));
+        let config = fs::read_to_string(&file).expect("a config");
+        let config = config.replace("[cluster]\n", "[cluster]\nsessions_mib = '1KiB'\n");
+        fs::write(file, config).expect("writable");
+    }
+    let client = fixture.start().await;
+    let raise = async || client.raise_feature_level(None).await.ok();
+    until_async("the feature level is raised", raise).await;
+
+    let on_disk = async || metric(&client, "quorate_session_disk_bytes").await.filter(|it| *it > 0);
+    until_async("cold sessions", on_disk).await;
+    let api = Api::new(&fixture, 0);
+    for phase in PHASES {
+        assert_session_continues(&api, phase).await;
+    }
+    fixture.stop_and_verify();
+}
