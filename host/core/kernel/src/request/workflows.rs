@@ -138,6 +138,9 @@ fn skip_time(cx: &Ctx<'_>, namespace: String, ms: u64) -> Planned {
             let what = format!("the queue of `{namespace}`, whose tasks must end or wait first,");
             return Err(RequestError::Busy { what, retry_after_ms: SKIP_RETRY_MS });
         }
+        if cx.supports(FEATURE_LEVEL_PAUSES) {
+            return Ok(ShardCommand::SkipTimeWithTurns(namespace, ms).into());
+        }
         Ok(ShardCommand::SkipTime(namespace, ms).into())
     });
     Ok(plan.after(Consistency::Linearizable, [group]))

@@ -420,6 +420,8 @@ commands! {
         /// Brings a part of a session's state back from its pack.
         ThawState(session: SessionId, values: Vec<(String, Bytes)>)
             = 158 in Shared, FEATURE_LEVEL_SESSION_PACKS;
+        /// Like `SkipTime`, and also brings delayed turns of sessions forward.
+        SkipTimeWithTurns(namespace: String, ms: u64) = 159 in Alone, FEATURE_LEVEL_PAUSES;
         /// Brings values of a task's journal back from their pack.
         ThawJournal(task: TaskId, values: Vec<(String, Bytes)>)
             = 160 in Shared, FEATURE_LEVEL_SESSION_PACKS;

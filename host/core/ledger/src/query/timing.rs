@@ -25,8 +25,7 @@ impl Ledger {
         let decision =
             task.progress().decisions.iter().rfind(|decision| decision.token == token)?;
         let queued = task.recovery().retried.unwrap_or(task.created);
-        let not_before = self.clock_offset().undo(task.spec.not_before().unwrap_or(Time::ZERO));
-        let ready = queued.max(not_before).min(decision.at);
+        let ready = queued.max(task.start_time(self.clock_offset())).min(decision.at);
         Some(AttemptTiming {
             spec: &task.spec,
             ready,

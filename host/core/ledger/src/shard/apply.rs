@@ -130,7 +130,10 @@ impl Shard {
             ShardOperation::WriteWhileLeaving(write) => {
                 journals.write_with_ancestors(cx, write, Space::Leaving)
             }
-            ShardOperation::SkipTime(namespace, ms) => journals.skip_time(cx, &namespace, ms),
+            ShardOperation::SkipTime(namespace, ms) => journals.skip_time(cx, &namespace, ms, &[]),
+            ShardOperation::SkipTimeWithTurns(namespace, ms) => {
+                turns::skip_time(cx, journals, &namespace, ms)
+            }
             ShardOperation::Signal(signal) => journals.signal(cx, signal),
             ShardOperation::Schedule(command) => {
                 let caps = cx.kv.caps.clone();

@@ -89,8 +89,7 @@ impl Size {
 
 /// A delayed turn takes its place when it is due, so it holds back no other until then.
 pub(crate) fn place_of(task: &Task, offset: ClockOffset) -> Place {
-    let due = task.spec.not_before().map_or(Time::ZERO, |at| offset.undo(at));
-    (due.max(task.created), task.id)
+    (task.start_time(offset).max(task.created), task.id)
 }
 
 /// Reads.
@@ -133,6 +132,14 @@ impl Sessions {
     pub(crate) fn line<'a>(&'a self, id: &'a SessionId) -> impl Iterator<Item = Place> + 'a {
         let later = self.lines.range((id.clone(), (Time::ZERO, TaskId(0)))..);
         later.take_while(move |(session, _place)| session == id).map(|(_session, place)| *place)
+    }
+
+    /// The turns of a namespace that are not due yet.
+    pub(super) fn delayed_in(&self, namespace: &str, now: Time) -> Vec<Place> {
+        let later =
+            self.lines.range((SessionId::new(namespace, "", ""), (Time::ZERO, TaskId(0)))..);
+        let own = later.take_while(|(session, _place)| session.namespace() == namespace);
+        own.map(|(_session, place)| *place).filter(|(due, _turn)| *due > now).collect()
     }
 
     pub(crate) fn head(&self, id: &SessionId) -> Option<Place> {
@@ -314,6 +321,10 @@ impl Sessions {
                 }
                 count_down(&mut sessions.lengths, &key.0);
                 sessions.lines.remove(&key);
+            }),
+            (Some(old), Some(new)) if old != new => self.retime(&old.0, |sessions| {
+                sessions.lines.remove(&old);
+                sessions.lines.insert(new);
             }),
             (Some(_), Some(_)) | (None, None) => {}
         }

@@ -305,7 +305,7 @@ impl Task {
     /// The earliest ledger time at which the task may be leased, if it is waiting.
     pub(crate) fn ready_from(&self, offset: ClockOffset) -> Option<Time> {
         match self.progress().stage {
-            Phase::Queued => Some(self.spec.not_before().map_or(Time::ZERO, |at| offset.undo(at))),
+            Phase::Queued => Some(self.start_time(offset)),
             Phase::Retrying { at } => Some(at),
             Phase::Leased(_)
             | Phase::Suspended

@@ -179,6 +179,24 @@ pub(super) fn fire_timer(cx: &mut Ctx<'_>, journals: &mut Journals) -> Option<us
     Some(1)
 }
 
+/// Skips time in a namespace, also for its delayed turns, and starts those that are due then.
+pub(super) fn skip_time(
+    cx: &mut Ctx<'_>,
+    journals: &mut Journals,
+    namespace: &str,
+    ms: u64,
+) -> StepResult {
+    let delayed = cx.store.sessions().delayed_in(namespace, cx.at.now);
+    let skipped = journals.skip_time(cx, namespace, ms, &delayed)?;
+
+    for (_due, turn) in delayed.into_iter().take(SWEEP_MAX) {
+        if let Some(id) = cx.task(turn).and_then(|task| task.spec.session()).cloned() {
+            advance(cx, journals, &id);
+        }
+    }
+    Ok(skipped)
+}
+
 /// Creates the turns that another shard has sent. Their sender has checked the limits.
 pub(super) fn deliver(cx: &mut Ctx<'_>, Delivery { from, messages }: Delivery) -> StepResult {
     messages.iter().try_for_each(|(_number, turn)| check_task_or_turn(&turn.spec))?;

@@ -238,6 +238,7 @@ fn shard_commands() -> Samples<ShardCommand> {
         "cancel-with-outcome" => CancelWithOutcome(TaskSelector::Id(task()), 1500),
         "stop-turn" => StopTurn(session_id(), task(), true),
         "use-disk" => UseDisk,
+        "skip-time-with-turns" => SkipTimeWithTurns("team".into(), 86_400_000),
         "adopt-session-pack" => AdoptSessionPack(session_pack()),
         "thaw-journal" => ThawJournal(TaskId(5), vec![("step".to_owned(), "value".into())]),
         "thaw-state" => ThawState(session_id(), vec![("key".to_owned(), "value".into())]),

@@ -12,16 +12,18 @@ use crate::limits::{SWEEP_MAX, check_name, check_timer};
 use crate::outcome::{Outcome, StepResult};
 use crate::shard::archive::Terms;
 use crate::shard::context::Ctx;
+use crate::shard::sessions::Place;
 use crate::shard::task::{Phase, RunState, Task};
 
 impl Journals {
-    /// Brings sleeps, timeouts and the next attempts of tasks closer. It stops at the first of them,
-    /// because the handler that wakes then may start another.
+    /// Brings sleeps, timeouts, the next attempts of tasks and the delayed `turns` closer. It stops at
+    /// the first of them, because the handler that wakes then may start another.
     pub(in crate::shard) fn skip_time(
         &mut self,
         cx: &mut Ctx<'_>,
         namespace: &str,
         ms: u64,
+        turns: &[Place],
     ) -> StepResult {
         check_name("namespace", namespace)?;
         check_timer("ms", ms)?;
@@ -45,7 +47,7 @@ impl Journals {
         let retrying: Vec<_> = retrying.filter_map(|id| next_attempt(cx.task(id)?)).collect();
 
         let dues = timers.iter().filter_map(|entry| entry.content.due);
-        let first = dues.chain(retrying.iter().map(|(at, _task)| *at)).min();
+        let first = dues.chain(retrying.iter().chain(turns).map(|(at, _task)| *at)).min();
         let until_first = first.map(|due| due.0.saturating_sub(cx.at.now.0).div_ceil(1000));
         let skipped_ms = until_first.map_or(ms, |until| until.min(ms));
         let skipped = quorate_types::time::micros(Duration::from_millis(skipped_ms));
@@ -70,6 +72,11 @@ impl Journals {
         for (at, id) in retrying {
             cx.amend(id, |task| task.progress_mut().stage = Phase::Retrying { at: earlier(at) });
         }
+        for (_due, id) in turns {
+            let hasten = |run: &mut RunState| *run.skipped_micros.get_or_insert(0) += skipped;
+            cx.amend(*id, |task| task.update_run(hasten));
+        }
+
         for _timer in 0..SWEEP_MAX {
             if !self.fire_timer(cx) {
                 break;

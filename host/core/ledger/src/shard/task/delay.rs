@@ -7,6 +7,7 @@
 use quorate_types::{TaskDefinition, Time};
 
 use super::Task;
+use crate::clock::ClockOffset;
 use crate::shard::spec::SpecCache;
 
 /// Each `created` is the civil time of the task's submission.
@@ -19,6 +20,12 @@ impl Task {
         self.recovery()
             .has_delay
             .unwrap_or_else(|| self.spec.not_before().is_some_and(resembles_delay))
+    }
+
+    /// The ledger time before which the task does not start.
+    pub(crate) fn start_time(&self, offset: ClockOffset) -> Time {
+        let Some(not_before) = self.spec.not_before() else { return Time::ZERO };
+        Time(offset.undo(not_before).0.saturating_sub(self.run().skipped_micros.unwrap_or(0)))
     }
 
     pub(crate) fn mark_delay(&mut self, created: Time, has_delay: bool) {

@@ -43,6 +43,10 @@ pub(crate) struct RunState {
     pub(crate) is_permanent: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cancel: Option<Cancel>,
+    /// The part of its delay that a test has skipped. The specification keeps its `not_before`,
+    /// because a repeated idempotency key is compared with it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) skipped_micros: Option<u64>,
 }
 
 /// A series of failed attempts without progress.
@@ -79,7 +83,17 @@ pub(crate) struct Cancel {
     outcome: Option<CancelOutcome>,
 }
 
-canonical!(RunState { version, pauses, tie, outage, tried, failing, is_permanent, cancel });
+canonical!(RunState {
+    version,
+    pauses,
+    tie,
+    outage,
+    tried,
+    failing,
+    is_permanent,
+    cancel,
+    skipped_micros
+});
 canonical!(Outage { since, pause_at });
 canonical!(Failing { step, error, attempt, tries });
 canonical!(Cancel { is_stop, attempts, has_interrupted, outcome });
@@ -99,6 +113,7 @@ static NO_RUN: RunState = RunState {
     failing: None,
     is_permanent: false,
     cancel: None,
+    skipped_micros: None,
 };
 
 impl RunState {

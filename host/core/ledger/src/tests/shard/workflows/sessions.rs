@@ -239,6 +239,34 @@ fn removal_needs_force_for_unfinished_turns_and_fences_them() {
 }
 
 #[test]
+fn skipping_time_brings_a_delayed_turn_forward() {
+    let mut run = Run::new();
+    let later = run.delayed(turn("a"), 3_600_000);
+    let skip = |run: &mut Run, namespace: &str, ms| {
+        let outcome = run.outcome(ShardCommand::SkipTimeWithTurns(namespace.into(), ms));
+        let lines = run.ledger.shard.sessions().clone();
+        run.restart();
+        assert_eq!(*run.ledger.shard.sessions(), lines, "a restart derives the same line");
+        outcome
+    };
+    let body = run.ledger.shard.task(later).unwrap().body;
+
+    assert_eq!(skip(&mut run, "other", 7_200_000), Outcome::TimeSkipped(7_200_000));
+    assert_eq!(skip(&mut run, "default", 600_000), Outcome::TimeSkipped(600_000));
+    assert_eq!(run.current("a"), None);
+
+    let Outcome::TimeSkipped(skipped) = skip(&mut run, "default", 7_200_000) else { panic!() };
+    assert!((2_999_000..=3_000_000).contains(&skipped), "{skipped}");
+    assert_eq!(run.current("a"), Some(later));
+    assert_eq!(
+        run.ledger.shard.task(later).unwrap().body,
+        body,
+        "its idempotency key still matches"
+    );
+    run.lease(later);
+}
+
+#[test]
 fn idle_session_expires_but_one_with_a_delayed_turn_does_not() {
     let mut run = Run::new();
     let later = run.delayed(turn("a"), 10_000);
