@@ -155,7 +155,7 @@ fn routers(criterion: &mut Criterion, report: &mut Report, host: &PolicyHost) {
                 name: name.to_owned(),
                 digest: component.digest(),
                 epoch: PolicyEpoch(1),
-                config: Vec::new(),
+                ..PolicyRef::default()
             };
             let mut native = LoadedRouter::new(NativeSource.open(&policy, SEED, None), batch);
             report.run(&mut group, &title, Case::new(format!("native-{batch}")), |iterations| {

@@ -3,6 +3,7 @@
 
 use quorate_policy::failure::{self, FailurePolicy};
 use quorate_policy::{Balancer, Snapshot};
+use quorate_types::policy_slot::OnError;
 use quorate_types::{Digest, PolicyEpoch};
 
 /// A reference to the policy that is activated in a slot.
@@ -16,12 +17,15 @@ pub struct PolicyRef {
     pub epoch: PolicyEpoch,
     /// The configuration given at activation.
     pub config: Vec<u8>,
+    /// What happens to a request on which a balancer fails.
+    pub on_error: OnError,
 }
 
 impl PolicyRef {
     /// Whether both are one component with one configuration, whatever their epochs.
     pub fn is_same_as(&self, other: &Self) -> bool {
         (&self.name, &self.digest, &self.config) == (&other.name, &other.digest, &other.config)
+            && self.on_error == other.on_error
     }
 }
 

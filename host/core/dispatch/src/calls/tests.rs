@@ -29,7 +29,7 @@ fn calls() -> (Calls, Registry) {
         name: "round-robin".to_owned(),
         digest: Digest::default(),
         epoch: PolicyEpoch(0),
-        config: Vec::new(),
+        ..PolicyRef::default()
     };
     let entry = |number: u64| Entry {
         namespace: "default".to_owned(),

@@ -245,6 +245,7 @@ fn reference(slot: PolicySlot, policy: &Policy) -> PolicyRef {
         digest: policy.digest,
         epoch: policy.epoch,
         config: policy.config.to_vec(),
+        on_error: Default::default(),
     }
 }
 

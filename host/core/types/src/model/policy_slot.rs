@@ -50,6 +50,18 @@ impl PolicyKind {
     }
 }
 
+/// What happens to a request on which a balancer fails.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum OnError {
+    /// The native fallback picks until a new instance is ready.
+    #[default]
+    Fallback,
+    /// The request fails, and the others wait for a new instance.
+    Reject,
+}
+
 /// A policy as it was applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]

@@ -164,6 +164,9 @@ pub struct VersionStats {
     pub calls: u64,
     /// Finished calls that failed or timed out.
     pub errors: u64,
+    /// Finished calls that got 429, or that the version rejected.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub refused: u64,
     /// Policy failures that the native fallback had to cover.
     pub traps: u64,
     /// Decisions in which the other version would have chosen another agent.
@@ -175,12 +178,17 @@ pub struct VersionStats {
     pub nodes: u64,
 }
 
+const fn is_zero(count: &u64) -> bool {
+    *count == 0
+}
+
 impl VersionStats {
     /// Adds another node's statistics.
     pub fn merge(&mut self, other: &Self) {
         self.choices += other.choices;
         self.calls += other.calls;
         self.errors += other.errors;
+        self.refused += other.refused;
         self.traps += other.traps;
         self.differed += other.differed;
         self.nodes += other.nodes;
@@ -191,8 +199,8 @@ impl VersionStats {
 
     /// Halves all counts, so that older calls weigh less.
     pub fn decay(&mut self) {
-        let Self { choices, calls, errors, traps, differed, .. } = self;
-        for count in [choices, calls, errors, traps, differed] {
+        let Self { choices, calls, errors, refused, traps, differed, .. } = self;
+        for count in [choices, calls, errors, refused, traps, differed] {
             *count /= 2;
         }
         // Carry each remainder to the next bucket, or the sparse slow buckets would empty first.
@@ -405,10 +413,10 @@ mod tests {
     #[test]
     fn merge_adds_all_counts() {
         let seen = |by: u64| {
-            let [choices, calls, errors, traps, differed, nodes] =
-                [1, 2, 3, 4, 5, 6].map(|part| part * by);
+            let [choices, calls, errors, refused, traps, differed, nodes] =
+                [1, 2, 3, 4, 5, 6, 7].map(|part| part * by);
             let latencies = LatencyHistogram(BTreeMap::from([(7, by)]));
-            VersionStats { choices, calls, errors, traps, differed, latencies, nodes }
+            VersionStats { choices, calls, errors, refused, traps, differed, latencies, nodes }
         };
         let mut all = seen(1);
         all.merge(&seen(10));

@@ -361,8 +361,7 @@ pub struct VersionStatsView {
 impl VersionStatsView {
     /// Summarises the statistics of one epoch.
     pub fn new(epoch: PolicyEpoch, stats: &VersionStats) -> Self {
-        let VersionStats { choices, calls, errors, traps, differed, ref latencies, nodes: _ } =
-            *stats;
+        let VersionStats { choices, calls, errors, traps, differed, ref latencies, .. } = *stats;
         let (p50_us, p99_us) = (latencies.percentile(500_000), latencies.percentile(990_000));
         Self { epoch, choices, calls, errors, traps, differed, p50_us, p99_us }
     }

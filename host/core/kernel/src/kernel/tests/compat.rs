@@ -791,6 +791,7 @@ fn replies() -> Samples<Reply> {
         choices: 9,
         calls: 8,
         errors: 7,
+        refused: 0,
         traps: 6,
         differed: 5,
         latencies,
