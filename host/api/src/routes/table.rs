@@ -210,7 +210,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Post "/v1/call/{capability}", WORKER, Namespace, calls::call(),
         "call an agent with the body")
         .params(&[CAPABILITY, DEADLINE_MS, IDEMPOTENT, STREAM, ROUTING_KEY, CALL_LABEL, COST, WAIT])
-        .repeatable(&["capability", "label"]).bytes().effect(Effect::Call),
+        .repeatable(&["capability", "label"]).bytes().effect(Effect::Call).for_calls(),
 
     route!(Put "/v1/secrets/{name}", OPERATOR, Namespace, secrets::set(),
         "store the body as a secret, which deployments get as an environment variable").bytes(),
@@ -328,9 +328,9 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Get "/v1/namespaces", VIEWER, Cluster, namespaces::list(),
         "list the namespaces that are in use").params(&[LIMIT, CURSOR, CONSISTENCY]).shared(),
     route!(Get "/v1/whoami", VIEWER, Cluster, whoami::whoami(),
-        "get the name, role and namespaces of the request's token").shared(),
+        "get the name, role and namespaces of the request's token").shared().for_calls(),
     route!(Post "/v1/tokens", ADMIN, Cluster, tokens::create(body),
-        "issue an API token: {name, role, namespaces, ttl_ms} or {name, backup_only, ttl_ms}"),
+        "issue an API token: {name, role or call_only, namespaces, ttl_ms} or {name, backup_only, ttl_ms}"),
     route!(Get "/v1/tokens", ADMIN, Cluster, tokens::list(), "list API tokens").params(&[CONSISTENCY]),
     route!(Delete "/v1/tokens/{name}", ADMIN, Cluster, tokens::revoke(),
         "revoke an API token, and end its streams"),

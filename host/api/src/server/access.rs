@@ -4,6 +4,7 @@ mod freshness;
 mod jwt;
 pub(crate) mod ticket;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -16,7 +17,9 @@ use bytes::Bytes;
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt as _, StreamBody};
 use quorate_types::ErrorCode;
-use quorate_types::access::{ADMIN_ACTOR, Role, TokenInfo, hash_backup_secret, hash_secret};
+use quorate_types::access::{
+    ADMIN_ACTOR, Role, TokenInfo, hash_backup_secret, hash_call_secret, hash_secret,
+};
 use quorate_types::problem::{PERMISSION_DENIED, Problem, ProblemKind};
 use quorate_types::ticket::{TICKET_PREFIX, TicketClaims, TicketIssuer};
 use quorate_types::{Digest, GroupId, Request, RequestError, Time, parse};
@@ -50,6 +53,9 @@ pub(crate) enum Access {
     Admin(Digest),
     /// The holder of a token for backups only, with the token's hash. The caller has no role.
     Backup(Arc<(Digest, TokenInfo)>),
+    /// The holder of a token for calls only, with the token's hash and capabilities. The caller has
+    /// no role.
+    CallOnly(Arc<(Digest, TokenInfo)>, Arc<BTreeSet<String>>),
     /// The holder of an issued token, with the token's hash.
     Token(Arc<(Digest, TokenInfo)>),
     /// The holder of a JWT, with the fingerprint of the key that signed it.
@@ -73,6 +79,11 @@ fn unauthorized(detail: impl Into<String>) -> ApiError {
 
 fn denied(reason: &str) -> RequestError {
     RequestError::Denied(ErrorCode::PermissionDenied.mark(&format!("{PERMISSION_DENIED}{reason}")))
+}
+
+fn only_calls(token: &TokenInfo, capabilities: &BTreeSet<String>) -> RequestError {
+    let names: Vec<String> = capabilities.iter().map(|name| format!("`{name}`")).collect();
+    denied(&format!("token `{}` may only call {}", token.name, names.join(", ")))
 }
 
 /// The time that the voters agree on.
@@ -116,9 +127,17 @@ impl Access {
 
     fn look_up_backup(api: &Api, token: &str) -> Result<Option<Self>, ApiError> {
         let hash = hash_backup_secret(token.as_bytes());
-        let Some(info) = api.node.token(&hash) else { return Ok(None) };
+        let Some(info) = api.node.token(&hash) else { return Self::look_up_call_only(api, token) };
         check_unexpired(api, &info)?;
         Ok(Some(Self::Backup(Arc::new((hash, info)))))
+    }
+
+    fn look_up_call_only(api: &Api, token: &str) -> Result<Option<Self>, ApiError> {
+        let hash = hash_call_secret(token.as_bytes());
+        let Some(info) = api.node.token(&hash) else { return Ok(None) };
+        let Some(capabilities) = api.node.token_capabilities(&hash) else { return Ok(None) };
+        check_unexpired(api, &info)?;
+        Ok(Some(Self::CallOnly(Arc::new((hash, info)), capabilities)))
     }
 
     pub(crate) async fn authenticate(api: &Api, headers: &HeaderMap) -> Result<Self, ApiError> {
@@ -164,7 +183,7 @@ impl Access {
     /// Whether the caller depends on a token that the cluster can revoke.
     fn is_issued(&self) -> bool {
         match self {
-            Self::Token(_) | Self::Backup(_) => true,
+            Self::Token(_) | Self::Backup(_) | Self::CallOnly(..) => true,
             Self::Ticket(claims) => matches!(claims.issuer, TicketIssuer::Token(_)),
             Self::Anonymous | Self::Admin(_) | Self::Jwt(_) => false,
         }
@@ -180,7 +199,7 @@ impl Access {
             Self::Admin(hash) => Ok(TicketIssuer::Admin(Secret::alias(hash))),
             Self::Token(token) => Ok(TicketIssuer::Token(token.0)),
             Self::Jwt(token) => Ok(TicketIssuer::Jwt(token.0)),
-            Self::Anonymous | Self::Backup(_) | Self::Ticket(_) => {
+            Self::Anonymous | Self::Backup(_) | Self::CallOnly(..) | Self::Ticket(_) => {
                 Err(denied("a ticket needs a token with a role"))
             }
         }
@@ -188,7 +207,10 @@ impl Access {
 
     pub(crate) fn token(&self) -> Option<&TokenInfo> {
         match self {
-            Self::Token(token) | Self::Backup(token) | Self::Jwt(token) => Some(&token.1),
+            Self::Token(token)
+            | Self::Backup(token)
+            | Self::CallOnly(token, _)
+            | Self::Jwt(token) => Some(&token.1),
             Self::Anonymous | Self::Admin(_) | Self::Ticket(_) => None,
         }
     }
@@ -227,6 +249,7 @@ impl Access {
             Self::Backup(token) => {
                 return Err(denied(&format!("token `{}` may only take backups", token.1.name)));
             }
+            Self::CallOnly(token, capabilities) => return Err(only_calls(&token.1, capabilities)),
             Self::Ticket(_) => return Err(ticket::refuses(what)),
             Self::Admin(_) => Role::Admin,
             Self::Token(token) | Self::Jwt(token) => token.1.role,
@@ -237,6 +260,19 @@ impl Access {
         }
         let name = self.actor();
         Err(denied(&format!("token `{name}` has the role {role}, but {what} needs {needed}")))
+    }
+
+    /// The capabilities of a token for calls only.
+    pub(crate) fn call_only(&self) -> Option<&BTreeSet<String>> {
+        if let Self::CallOnly(_token, capabilities) = self { Some(capabilities) } else { None }
+    }
+
+    /// Checks that the caller may call a capability. `what` names the attempted action in the error.
+    pub(crate) fn check_call(&self, capability: &str, what: &str) -> Result<(), RequestError> {
+        if self.call_only().is_some_and(|allowed| allowed.contains(capability)) {
+            return Ok(());
+        }
+        self.check_role(Role::Worker, what)
     }
 
     pub(crate) fn check_namespace(&self, namespace: &str) -> Result<(), RequestError> {
@@ -260,6 +296,9 @@ impl Access {
             return ticket::check_route(claims, Some(route));
         }
         if route.for_backups && matches!(self, Self::Backup(_)) {
+            return Ok(());
+        }
+        if route.for_calls && self.call_only().is_some() {
             return Ok(());
         }
 
@@ -314,7 +353,7 @@ impl Access {
             Self::Anonymous | Self::Admin(_) => return Ok(()),
             Self::Ticket(claims) => return ticket::check_valid(api, claims),
             Self::Jwt(token) => return jwt::check_valid(api, &token.0, &token.1),
-            Self::Token(token) | Self::Backup(token) => token,
+            Self::Token(token) | Self::Backup(token) | Self::CallOnly(token, _) => token,
         };
         let revoked = || unauthorized(format!("token `{}` was revoked", token.1.name));
         check_unexpired(api, &api.node.token(&token.0).ok_or_else(revoked)?)

@@ -209,6 +209,8 @@ pub(crate) struct Route {
     pub(crate) audited: Audited,
     /// Whether a token that is restricted to backups may use the route.
     pub(crate) for_backups: bool,
+    /// Whether a token that is restricted to calls may use the route, for its own capabilities.
+    pub(crate) for_calls: bool,
     /// The permission with which a ticket may use the route, for the session in the path.
     pub(crate) ticket: Option<TicketUse>,
     /// Whether a write can succeed while the system group has no quorum.
@@ -276,6 +278,7 @@ impl Route {
             effect,
             audited,
             for_backups: false,
+            for_calls: false,
             ticket: None,
             without_quorum: false,
             body: BodyKind::None,
@@ -315,6 +318,10 @@ impl Route {
 
     pub(crate) const fn for_backups(self) -> Self {
         Self { for_backups: true, ..self }
+    }
+
+    pub(crate) const fn for_calls(self) -> Self {
+        Self { for_calls: true, ..self }
     }
 
     pub(crate) const fn ticket(self, permission: TicketUse) -> Self {

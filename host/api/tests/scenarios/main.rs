@@ -4,6 +4,7 @@
 
 mod audit;
 mod backups;
+mod call_tokens;
 mod calls;
 mod client;
 mod conditions;

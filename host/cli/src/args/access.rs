@@ -18,6 +18,7 @@ Examples:
   quorate token create grafana --role viewer
   quorate token create ci --role worker --namespace builds --ttl 30d -o json
   quorate token create nightly --backup-only
+  quorate token create chat-app --call-only llm
 
 Each role includes the ones before it:
   viewer    Read, except backups, tokens and invitations
@@ -41,11 +42,14 @@ pub(crate) struct CreateTokenArgs {
     /// Token name, which the audit log records.
     pub(crate) name: Name,
     /// Role, which decides the requests that the token may make.
-    #[arg(short, long, value_parser = role(), required_unless_present = "backup_only")]
+    #[arg(short, long, value_parser = role(), required_unless_present_any = ["backup_only", "call_only"])]
     pub(crate) role: Option<Role>,
     /// Let the token take backups and nothing else. A backup holds the data of all namespaces.
     #[arg(long, conflicts_with = "role")]
     pub(crate) backup_only: bool,
+    /// Let the token call this capability, also through /v1/http, and do nothing else. Repeatable.
+    #[arg(long, value_name = "CAPABILITY", conflicts_with_all = ["role", "backup_only"])]
+    pub(crate) call_only: Vec<Name>,
     /// Limit the token to this namespace. Repeatable. By default, it can use all.
     // This replaces the global flag of the same name, which takes only one value.
     #[arg(short, long, value_delimiter = ',')]

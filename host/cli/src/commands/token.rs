@@ -31,7 +31,7 @@ impl Session<'_> {
     }
 
     async fn create_token(&self, args: &CreateTokenArgs) -> anyhow::Result<()> {
-        let CreateTokenArgs { name, role, backup_only, namespace, ttl } = args;
+        let CreateTokenArgs { name, role, backup_only, call_only, namespace, ttl } = args;
         let is_limited = self.global.is_flag("namespace");
         if is_limited && *backup_only {
             let message = "--backup-only excludes --namespace: a backup holds all namespaces";
@@ -47,7 +47,11 @@ impl Session<'_> {
                 let issued = self.client.create_token(name, *role, &namespaces, *ttl).await?;
                 Issued { token: issued.token, info: TokenDetail::new(issued.info, false) }
             }
-            None => self.client.create_backup_token(name, *ttl).await?,
+            None if *backup_only => self.client.create_backup_token(name, *ttl).await?,
+            None => {
+                let capabilities = to_strings(call_only);
+                self.client.create_call_token(name, &capabilities, &namespaces, *ttl).await?
+            }
         };
 
         // Print only the secret, for use in shell substitutions.
@@ -80,7 +84,13 @@ fn rows(tokens: &[TokenDetail]) -> Table {
 }
 
 fn role_text(token: &TokenDetail) -> String {
-    if token.backup_only { "backup-only".to_owned() } else { token.info.role.to_string() }
+    if token.backup_only {
+        "backup-only".to_owned()
+    } else if !token.call_only.is_empty() {
+        format!("call-only ({})", comma_list(&token.call_only))
+    } else {
+        token.info.role.to_string()
+    }
 }
 
 fn namespaces_text(token: &TokenInfo) -> String {

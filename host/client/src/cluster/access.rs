@@ -44,12 +44,30 @@ impl Client {
         self.send(self.once(HttpRequest::post(&["v1", "tokens"]).json(&body)?)).await
     }
 
+    /// Creates a token that may call `capabilities` and do nothing else, limited to `namespaces`
+    /// unless that is empty. Requires feature level 27.
+    pub async fn create_call_token(
+        &self,
+        name: &str,
+        capabilities: &[String],
+        namespaces: &[String],
+        ttl: Option<Duration>,
+    ) -> Result<Issued<TokenDetail>, ClientError> {
+        let body = json!({
+            "name": name,
+            "call_only": capabilities,
+            "namespaces": namespaces,
+            "ttl_ms": ttl.map(millis),
+        });
+        self.send(self.once(HttpRequest::post(&["v1", "tokens"]).json(&body)?)).await
+    }
+
     /// Lists the tokens, without their secrets.
     pub async fn tokens(&self) -> Result<Vec<TokenInfo>, ClientError> {
         Ok(self.token_details().await?.into_iter().map(|token| token.info).collect())
     }
 
-    /// Like [`Self::tokens`], and tells which tokens are restricted to backups.
+    /// Like [`Self::tokens`], and tells which tokens are restricted to backups or calls.
     pub async fn token_details(&self) -> Result<Vec<TokenDetail>, ClientError> {
         Ok(self.send::<Tokens>(HttpRequest::get(&["v1", "tokens"])).await?.tokens)
     }

@@ -338,6 +338,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         system.token(hash).filter(|_token| !is_revoked)
     }
 
+    fn token_capabilities(&self, hash: &Digest) -> Option<Arc<BTreeSet<String>>> {
+        self.parts.groups.view(GroupId::SYSTEM).token_capabilities(hash)
+    }
+
     fn tokens(&self) -> Vec<TokenInfo> {
         self.parts.groups.view(GroupId::SYSTEM).access_list().tokens
     }

@@ -59,6 +59,13 @@ raw_answer! {
 
 pub(crate) async fn call(input: &Input) -> ApiResult<CallReply> {
     let params = &input.params;
+    let capabilities: Vec<String> =
+        iter::once(input.segment.clone()).chain(params.all("capability")).collect();
+    // A worker chooses its handler by any of them, so a further capability must be allowed too.
+    for capability in &capabilities {
+        input.access.check_call(capability, "a call")?;
+    }
+
     let deadline_ms = params.text("deadline_ms").map_or(Ok(input.deadline()), deadline)?;
     let streamed = params.flag("stream")?.unwrap_or(false);
     let wants_events = wants_events(&input.parts.headers)?;
@@ -66,7 +73,7 @@ pub(crate) async fn call(input: &Input) -> ApiResult<CallReply> {
     let content_type = input.parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let mut spec = CallSpec {
         namespace: input.namespace(),
-        capabilities: iter::once(input.segment.clone()).chain(params.all("capability")).collect(),
+        capabilities,
         content_type: content_type.unwrap_or("application/octet-stream").to_owned(),
         body: input.bytes("the body of a call", limit).await?,
         deadline_ms,

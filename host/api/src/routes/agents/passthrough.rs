@@ -7,6 +7,7 @@ mod body;
 mod request;
 mod response;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use futures::FutureExt as _;
-use quorate_types::access::Role;
+use percent_encoding::percent_decode_str;
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::{ErrorCode, RequestError, TraceId};
 use tokio::time::Instant;
@@ -54,7 +55,7 @@ async fn serve(State(api): State<Shared>, request: Request) -> Response {
 }
 
 async fn forward(api: Shared, access: Access, parts: &Parts, content: &mut Body) -> ApiResult {
-    access.check_role(Role::Worker, "an HTTP request to an agent")?;
+    access.check_call(&capability_of(parts), "an HTTP request to an agent")?;
     // The first asks for a tunnel, and the second would echo the upstream's credential.
     if [Method::CONNECT, Method::TRACE].contains(&parts.method) {
         let detail = format!("the method {} is not passed on", parts.method);
@@ -100,6 +101,13 @@ async fn forward(api: Shared, access: Access, parts: &Parts, content: &mut Body)
         header.or_insert(HeaderValue::from_static("false"));
     }
     Ok(response)
+}
+
+/// The capability in the path. If it is not UTF-8, the request fails later.
+fn capability_of(parts: &Parts) -> Cow<'_, str> {
+    let rest = parts.uri.path().strip_prefix(PREFIX).unwrap_or_default();
+    let encoded = rest.split('/').next().unwrap_or_default();
+    percent_decode_str(encoded).decode_utf8_lossy()
 }
 
 fn may_have_run(error: &ApiError) -> bool {

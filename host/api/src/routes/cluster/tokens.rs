@@ -1,13 +1,15 @@
 //! `/v1/tokens` and `/v1/cluster/invitations`: issues, lists and revokes secrets. A secret leaves
 //! the node only in the response that issues it; the log gets its hash.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::http::header::CACHE_CONTROL;
 use axum::response::{IntoResponse, Response};
 use quorate_types::access::{
-    self, AccessChange, InvitationInfo, Role, TokenDetail, hash_backup_secret, hash_secret,
+    self, AccessChange, InvitationInfo, Role, TokenDetail, hash_backup_secret, hash_call_secret,
+    hash_secret,
 };
 use quorate_types::http::{Invitations, Issued, NewInvitation, NewToken, Tokens};
 use quorate_types::join::{JoinToken, TokenError};
@@ -77,14 +79,22 @@ fn check_not_secret(text: &str, what: &str, next: &str) -> Result<(), ApiError> 
     Ok(())
 }
 
-/// The role to store. A token for backups uses none, and has the least for clients that expect one.
+/// The role to store. A restricted token uses none, and has the least for clients that expect one.
 fn stored_role(body: &NewToken) -> Result<Role, ApiError> {
+    if !body.call_only.is_empty() {
+        if body.role.is_some() || body.backup_only {
+            let detail = "a token for calls only has no role, and takes no backups";
+            return Err(ApiError::invalid(detail, "remove `role` and `backup_only`"));
+        }
+        return Ok(Role::Viewer);
+    }
+
     match (body.role, body.backup_only) {
         (Some(role), false) => Ok(role),
         (None, true) if body.namespaces.is_empty() => Ok(Role::Viewer),
         (None, false) => Err(ApiError::invalid(
             "missing field `role`",
-            "set role to viewer, worker, operator or admin, or set backup_only",
+            "set role to viewer, worker, operator or admin, or set backup_only or call_only",
         )),
         (_, true) => Err(ApiError::invalid(
             "a token for backups has no role, and a backup holds all namespaces",
@@ -96,6 +106,7 @@ fn stored_role(body: &NewToken) -> Result<Role, ApiError> {
 pub(crate) async fn create(input: &Input, body: NewToken) -> ApiResult<NewSecret<TokenDetail>> {
     input.audit("name", &body.name);
     input.audit("backup_only", body.backup_only);
+    body.call_only.iter().for_each(|capability| input.audit("call_only", capability));
     body.role.iter().for_each(|role| input.audit("role", role));
     body.namespaces.iter().for_each(|namespace| input.audit("namespace", namespace));
 
@@ -103,24 +114,31 @@ pub(crate) async fn create(input: &Input, body: NewToken) -> ApiResult<NewSecret
     check_not_secret(&body.name, "a token's name", "choose a name; the cluster draws the secret")?;
     let token = format!("{TOKEN_PREFIX}{}", secret(input, &body).await?);
 
-    let NewToken { name, backup_only, namespaces, ttl_ms, .. } = body;
+    let NewToken { name, backup_only, call_only, namespaces, ttl_ms, .. } = body;
+    let call_only: BTreeSet<String> = call_only.into_iter().collect();
     let namespaces = namespaces.into_iter().collect();
     let stored = |hash| access::NewToken { name, role, namespaces, ttl_ms, hash };
     let request = if backup_only {
         op::create_backup_token(stored(hash_backup_secret(token.as_bytes())))
+    } else if !call_only.is_empty() {
+        op::create_call_token(stored(hash_call_secret(token.as_bytes())), call_only.clone())
     } else {
         op::create_token(stored(hash_secret(token.as_bytes())))
     };
 
     let info = input.write(request, input.deadline()).await?;
-    Ok(NewSecret(Issued { token, info: TokenDetail::new(info, backup_only) }))
+    let mut info = TokenDetail::new(info, backup_only);
+    info.call_only = call_only;
+    Ok(NewSecret(Issued { token, info }))
 }
 
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<Tokens>> {
     let all = input.request(op::access(input.params.consistency()?)).await?;
     let tokens = all.tokens.into_iter().map(|token| {
         let backup_only = all.backup_tokens.contains(&token.name);
-        TokenDetail::new(token, backup_only)
+        let mut detail = TokenDetail::new(token, backup_only);
+        detail.call_only = all.call_tokens.get(&detail.info.name).cloned().unwrap_or_default();
+        detail
     });
     Ok(Json(Tokens { tokens: tokens.collect() }))
 }

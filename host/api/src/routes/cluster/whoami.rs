@@ -18,6 +18,9 @@ pub(crate) struct Caller {
     role: Role,
     /// The namespaces that the token is limited to. Empty for all.
     namespaces: BTreeSet<String>,
+    /// If present, the token may call these capabilities and do nothing else, whatever its role.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    call_only: Option<BTreeSet<String>>,
 }
 
 pub(crate) async fn whoami(input: &Input) -> ApiResult<Json<Caller>> {
@@ -27,5 +30,6 @@ pub(crate) async fn whoami(input: &Input) -> ApiResult<Json<Caller>> {
         name: input.access.actor().to_owned(),
         role: token.map_or(Role::Admin, |token| token.role),
         namespaces: token.map(|token| token.namespaces.clone()).unwrap_or_default(),
+        call_only: input.access.call_only().cloned(),
     }))
 }

@@ -1,6 +1,7 @@
 //! The state of the in-memory node, and how requests change it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_ledger::{Command, Ledger, Outcome, ShardCommand};
@@ -59,6 +60,7 @@ pub(crate) struct FakeState {
     pub(crate) blobs: BTreeMap<Digest, Bytes>,
     pub(crate) ledger: Ledger,
     pub(crate) api_tokens: BTreeMap<Digest, TokenInfo>,
+    pub(crate) call_tokens: BTreeMap<Digest, Arc<BTreeSet<String>>>,
     /// The workflow of every task. Without one, the node is too old for workflows.
     pub(crate) workflow: Option<(WorkflowFields, JournalPage)>,
     policies: BTreeMap<String, PolicyView>,
@@ -88,6 +90,7 @@ impl Default for FakeState {
             blobs: BTreeMap::new(),
             ledger: Ledger::new(&Faults::none()),
             api_tokens: BTreeMap::new(),
+            call_tokens: BTreeMap::new(),
             workflow: None,
             policies: BTreeMap::new(),
             keys: BTreeMap::new(),
@@ -219,6 +222,10 @@ impl FakeState {
                 let info = TokenInfo { name, role, namespaces, created: Time::ZERO, expires: None };
                 self.api_tokens.insert(hash, info.clone());
                 Ok(Reply::Token(info))
+            }
+            Request::ChangeAccess(AccessChange::CreateCallToken(token, capabilities)) => {
+                self.call_tokens.insert(token.hash, Arc::new(capabilities));
+                self.answer(Request::ChangeAccess(AccessChange::CreateToken(token)))
             }
             Request::ChangeAccess(AccessChange::RevokeToken(name)) => {
                 self.api_tokens.retain(|_hash, token| token.name != name);

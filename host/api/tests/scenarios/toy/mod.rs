@@ -4,7 +4,7 @@
 mod gossip;
 mod inside;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -238,6 +238,10 @@ impl NodeService for FakeNode {
 
     fn token(&self, hash: &Digest) -> Option<TokenInfo> {
         self.inside().api_tokens.get(hash).cloned()
+    }
+
+    fn token_capabilities(&self, hash: &Digest) -> Option<Arc<BTreeSet<String>>> {
+        self.inside().call_tokens.get(hash).cloned()
     }
 
     fn layout(&self) -> ShardLayout {

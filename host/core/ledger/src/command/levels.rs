@@ -30,6 +30,7 @@ pub(super) fn cluster_level(command: &ClusterCommand) -> u32 {
         }
         ChangeAccess(InviteRestricted(..)) | Restrict(..) => FEATURE_LEVEL_RESTRICTIONS,
         ChangeAccess(CreateBackupToken(_)) | RecordBackup(_) => FEATURE_LEVEL_BACKUPS,
+        ChangeAccess(CreateCallToken(..)) => FEATURE_LEVEL_CALL_TOKENS,
         Stopping(..) => FEATURE_LEVEL_DRAINS,
     }
 }

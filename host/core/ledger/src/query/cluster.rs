@@ -1,5 +1,8 @@
 //! Queries on tokens, invitations, and nodes that join, are restricted or are drained.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use quorate_types::ErrorCode;
 use quorate_types::access::{AccessList, AuditDetail, AuditRecord, Joiner, TokenInfo, ValidTokens};
 use quorate_types::member::NodeRole;
@@ -17,6 +20,11 @@ impl Ledger {
     /// Looks up a token by the hash of its secret. The token may have expired.
     pub fn token(&self, hash: &Digest) -> Option<TokenInfo> {
         self.system.tables().access.token(hash).cloned()
+    }
+
+    /// The capabilities of the token with this hash, if the token may only call.
+    pub fn token_capabilities(&self, hash: &Digest) -> Option<Arc<BTreeSet<String>>> {
+        self.system.tables().access.capabilities_of(hash).cloned()
     }
 
     /// All tokens and invitations.

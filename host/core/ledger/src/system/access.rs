@@ -1,6 +1,7 @@
 //! API tokens and invitations. Each is stored under the hash of its secret, so neither the log nor
 //! a backup holds anything that grants access.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,9 +20,11 @@ use crate::limits::check_name;
 use crate::outcome::{Outcome, StepResult};
 use crate::stores::{Store, Usage};
 
-/// Tokens, each under 9 KiB. At the limit, an expired one makes way.
+/// Tokens, each under 11 KiB. At the limit, an expired one makes way.
 const TOKENS_MAX: usize = 1024;
 const NAMESPACES_MAX: usize = 64;
+/// The capabilities of a token for calls only, which add at most 2 KiB to it.
+const CALLED_MAX: usize = 16;
 /// Invitations. Those that have ended stay, to explain a refusal, until their place is needed.
 const INVITATIONS_MAX: usize = 256;
 /// No cluster has more members.
@@ -51,6 +54,8 @@ pub(crate) struct Access {
     last_revocation: Table<(), Index>,
     /// The keys of the tokens that may only take backups.
     backup_tokens: Table<Digest, ()>,
+    /// The capabilities of the tokens that may only call, under the same keys.
+    call_tokens: Table<Digest, Arc<BTreeSet<String>>>,
 }
 
 impl Access {
@@ -61,16 +66,18 @@ impl Access {
             restricted_invitations: Table::new(Item::RestrictedInvitation),
             last_revocation: Table::new(|(), index| Item::LastRevocation(index)),
             backup_tokens: Table::new(|hash, ()| Item::BackupToken(hash)),
+            call_tokens: Table::new(Item::CallToken),
         }
     }
 
-    pub(super) fn tables(&self) -> [&dyn Stored; 5] {
+    pub(super) fn tables(&self) -> [&dyn Stored; 6] {
         [
             &self.tokens,
             &self.invitations,
             &self.restricted_invitations,
             &self.last_revocation,
             &self.backup_tokens,
+            &self.call_tokens,
         ]
     }
 
@@ -88,6 +95,10 @@ impl Access {
 
     pub(crate) fn token(&self, hash: &Digest) -> Option<&TokenInfo> {
         self.tokens.get(hash).map(Arc::as_ref)
+    }
+
+    pub(crate) fn capabilities_of(&self, token: &Digest) -> Option<&Arc<BTreeSet<String>>> {
+        self.call_tokens.get(token)
     }
 
     fn invitation(&self, hash: Digest) -> Option<&InvitationInfo> {
@@ -117,7 +128,16 @@ impl Access {
 
         let for_backups = self.backup_tokens.keys().filter_map(|hash| self.token(hash));
         let backup_tokens = for_backups.map(|token| token.name.clone()).collect();
-        AccessList { tokens, invitations, restrictions: restrictions.collect(), backup_tokens }
+        let for_calls = self.call_tokens.iter().filter_map(|(hash, capabilities)| {
+            Some((self.token(hash)?.name.clone(), BTreeSet::clone(capabilities)))
+        });
+        AccessList {
+            tokens,
+            invitations,
+            restrictions: restrictions.collect(),
+            backup_tokens,
+            call_tokens: for_calls.collect(),
+        }
     }
 
     /// The tokens that the latest revocation has left, and those created since.
@@ -134,6 +154,14 @@ impl Access {
                 let hash = token.hash;
                 let created = self.create_token(now, token)?;
                 self.backup_tokens.insert(hash, ());
+                return Ok(created);
+            }
+            AccessChange::CreateCallToken(token, capabilities) => {
+                check_called(&capabilities)?;
+
+                let hash = token.hash;
+                let created = self.create_token(now, token)?;
+                self.call_tokens.insert(hash, capabilities);
                 return Ok(created);
             }
             AccessChange::Invite(new) => return self.invite(now, new, NodeRole::Server),
@@ -200,6 +228,7 @@ impl Access {
     fn remove_token(&mut self, hash: &Digest) {
         self.tokens.remove(hash);
         self.backup_tokens.remove(hash);
+        self.call_tokens.remove(hash);
     }
 
     fn invite(
@@ -294,6 +323,10 @@ impl Access {
         self.backup_tokens.insert(hash, ());
     }
 
+    pub(super) fn restore_call_token(&mut self, hash: Digest, capabilities: Arc<BTreeSet<String>>) {
+        self.call_tokens.insert(hash, capabilities);
+    }
+
     pub(super) fn restore_invitation(&mut self, hash: Digest, invitation: Arc<InvitationInfo>) {
         self.invitations.insert(hash, invitation);
     }
@@ -324,6 +357,15 @@ fn check_token(NewToken { name, namespaces, ttl_ms, .. }: &NewToken) -> Result<(
         return Ok(());
     };
     Err(RequestError::Invalid(reason))
+}
+
+fn check_called(capabilities: &BTreeSet<String>) -> Result<(), RequestError> {
+    let count = capabilities.len();
+    if !(1..=CALLED_MAX).contains(&count) {
+        let reason = format!("a token for calls has 1 to {CALLED_MAX} capabilities, not {count}");
+        return Err(RequestError::Invalid(reason));
+    }
+    capabilities.iter().try_for_each(|name| check_name("a capability", name))
 }
 
 fn full(what: &str, limit: usize) -> RequestError {

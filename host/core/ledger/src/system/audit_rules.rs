@@ -110,6 +110,12 @@ fn describe_cluster(
         ClusterCommand::ChangeAccess(AccessChange::CreateBackupToken(token)) => {
             ("create token", format!("{} (backups only)", token.name))
         }
+        ClusterCommand::ChangeAccess(AccessChange::CreateCallToken(token, capabilities)) => {
+            let called: Vec<&str> = capabilities.iter().map(String::as_str).collect();
+            let scope: String =
+                token.namespaces.iter().map(|name| format!(", namespace {name}")).collect();
+            ("create token", format!("{} (only calls {}{scope})", token.name, called.join(", ")))
+        }
         ClusterCommand::ChangeAccess(AccessChange::RevokeToken(name)) => {
             ("revoke token", name.clone())
         }

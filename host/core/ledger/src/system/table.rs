@@ -122,6 +122,7 @@ pub(crate) enum Item {
     LastBackup(Time),
     Rotation(Arc<Rotation>),
     Stopping(NodeId),
+    CallToken(Digest, Arc<BTreeSet<String>>),
 }
 
 impl Item {
@@ -161,6 +162,7 @@ impl Canonical for Item {
             | Self::RestrictedInvitation(..)
             | Self::LastRevocation(_)
             | Self::BackupToken(_)
+            | Self::CallToken(..)
             | Self::LastBackup(_)
             | Self::Rotation(_)
             | Self::Chosen(..) => {

@@ -71,8 +71,14 @@ impl Tables {
         } = self;
         let [publishers, releases, newest] = registry.tables();
         let [audit_entries, actors, audit_nodes] = audit.tables();
-        let [tokens, invitations, restricted_invitations, last_revocation, backup_tokens] =
-            access.tables();
+        let [
+            tokens,
+            invitations,
+            restricted_invitations,
+            last_revocation,
+            backup_tokens,
+            call_tokens,
+        ] = access.tables();
         let [drained, stopping] = drains.tables();
         let [swarm_leaders, swarms_joined] = swarms.tables();
 
@@ -98,6 +104,7 @@ impl Tables {
             backup_tokens,
             backups.table(),
             stopping,
+            call_tokens,
         ];
         tables.into_iter()
     }
@@ -138,6 +145,7 @@ impl Tables {
             Item::RestrictedInvitation(hash, it) => self.access.restore_restriction(hash, it),
             Item::LastRevocation(index) => self.access.restore_revocation(index),
             Item::BackupToken(hash) => self.access.restore_backup_token(hash),
+            Item::CallToken(hash, names) => self.access.restore_call_token(hash, names),
             Item::LastBackup(taken) => self.backups.restore(taken),
             Item::Drained(node) => _ = self.drains.set(node, true),
             Item::Stopping(node) => _ = self.drains.set_stopping(node, true),

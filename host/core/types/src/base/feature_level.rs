@@ -203,4 +203,7 @@ pub const FEATURE_LEVEL_APPENDS: u32 = 27;
 /// The level that adds tickets for sessions, notices of queued messages, and the offsets of turns.
 pub const FEATURE_LEVEL_TICKETS: u32 = 27;
 
+/// The level that adds tokens for calls only.
+pub const FEATURE_LEVEL_CALL_TOKENS: u32 = 27;
+
 pub use super::error::legacy::NEEDS_UPGRADE;

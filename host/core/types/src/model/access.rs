@@ -29,6 +29,11 @@ pub fn hash_backup_secret(secret: &[u8]) -> Digest {
     Digest::of(&[b"quorate backup secret\0", secret].concat())
 }
 
+/// Like [`hash_backup_secret`], for a token that may only call some capabilities.
+pub fn hash_call_secret(secret: &[u8]) -> Digest {
+    Digest::of(&[b"quorate call secret\0", secret].concat())
+}
+
 /// The set of operations that a token permits.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
@@ -116,7 +121,7 @@ impl TokenInfo {
     }
 }
 
-/// An API token with its restriction to backups, if it has one.
+/// An API token with its restriction to backups or calls, if it has one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "TokenInfo")]
 #[non_exhaustive]
@@ -127,12 +132,16 @@ pub struct TokenDetail {
     /// Whether the token may take backups and nothing else. Its role then has no effect.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub backup_only: bool,
+    /// If not empty, the token may call these capabilities and do nothing else. Its role then has
+    /// no effect.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub call_only: BTreeSet<String>,
 }
 
 impl TokenDetail {
     /// Adds the restriction to a token's record.
     pub const fn new(info: TokenInfo, backup_only: bool) -> Self {
-        Self { info, backup_only }
+        Self { info, backup_only, call_only: BTreeSet::new() }
     }
 }
 
@@ -185,6 +194,9 @@ pub enum AccessChange {
     InviteRestricted(NewInvitation, Restriction),
     /// Creates a token for backups only, under its [`hash_backup_secret`]. Requires feature level 26.
     CreateBackupToken(NewToken),
+    /// Creates a token that may only call these capabilities, under its [`hash_call_secret`].
+    /// Requires feature level 27.
+    CreateCallToken(NewToken, BTreeSet<String>),
 }
 
 /// All tokens by name, and all invitations by age.
@@ -200,6 +212,9 @@ pub struct AccessList {
     /// The names of the tokens that may only take backups.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub backup_tokens: BTreeSet<String>,
+    /// The capabilities of the tokens that may only call, by the token's name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub call_tokens: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// A node that asks to become a member.

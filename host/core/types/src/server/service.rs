@@ -192,6 +192,11 @@ pub trait NodeService: Send + Sync + 'static {
         None
     }
 
+    /// The capabilities of the token with this hash, if the token may only call.
+    fn token_capabilities(&self, _hash: &Digest) -> Option<Arc<BTreeSet<String>>> {
+        None
+    }
+
     /// All API tokens in this node's applied state, including expired ones.
     fn tokens(&self) -> Vec<TokenInfo> {
         Vec::new()

@@ -2,6 +2,7 @@
 
 mod access;
 mod backups;
+mod call_tokens;
 mod council;
 pub(super) mod deployments;
 mod members;

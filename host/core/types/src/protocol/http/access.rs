@@ -16,11 +16,15 @@ pub struct NewToken {
     /// A unique name, under which the audit log records the token's actions.
     #[schemars(length(min = 1))]
     pub name: String,
-    /// The token's role. Required unless `backup_only` is set.
+    /// The token's role. Required unless `backup_only` or `call_only` is set.
     pub role: Option<Role>,
     /// Lets the token take backups and nothing else. Excludes `role` and `namespaces`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub backup_only: bool,
+    /// Lets the token call these capabilities and do nothing else. Excludes `role`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(inner(length(min = 1)))]
+    pub call_only: Vec<String>,
     /// The namespaces that the token is limited to. If empty, it is not limited.
     #[serde(default)]
     #[schemars(inner(length(min = 1)))]

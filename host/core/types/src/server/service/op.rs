@@ -285,6 +285,8 @@ table! {
         Request::ChangeAccess(AccessChange::CreateToken(token)), Reply::Token(it) => it;
     create_backup_token(token: access::NewToken) -> TokenInfo =
         Request::ChangeAccess(AccessChange::CreateBackupToken(token)), Reply::Token(it) => it;
+    create_call_token(token: access::NewToken, capabilities: std::collections::BTreeSet<String>) -> TokenInfo =
+        Request::ChangeAccess(AccessChange::CreateCallToken(token, capabilities)), Reply::Token(it) => it;
     invite_servers(invitation: access::NewInvitation) -> InvitationInfo =
         Request::ChangeAccess(AccessChange::Invite(invitation)), Reply::Invitation(it) => it;
     invite_workers(invitation: access::NewInvitation) -> InvitationInfo =
