@@ -71,6 +71,18 @@ pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case(b"Bearer ").then_some(token)
 }
 
+/// The headers in which the clients of Anthropic and Azure send their key.
+pub(crate) const API_KEY_HEADERS: [&str; 2] = ["x-api-key", "api-key"];
+
+/// The token of a request to `/v1/http`. Next to `Authorization`, an API key is the server's.
+pub(crate) fn bearer_or_api_key(headers: &HeaderMap) -> Option<&str> {
+    if headers.contains_key(AUTHORIZATION) {
+        return bearer(headers);
+    }
+    let key = API_KEY_HEADERS.into_iter().find_map(|name| headers.get(name))?;
+    parse::token(key.to_str().ok()?).ok()
+}
+
 fn unauthorized(detail: impl Into<String>) -> ApiError {
     let next = "send `Authorization: Bearer TOKEN` with the cluster's admin token, or with one \
                 from `quorate token create`";
@@ -140,8 +152,8 @@ impl Access {
         Ok(Some(Self::CallOnly(Arc::new((hash, info)), capabilities)))
     }
 
-    pub(crate) async fn authenticate(api: &Api, headers: &HeaderMap) -> Result<Self, ApiError> {
-        let token = bearer(headers).ok_or_else(|| unauthorized("missing bearer token"))?;
+    pub(crate) async fn authenticate(api: &Api, token: Option<&str>) -> Result<Self, ApiError> {
+        let token = token.ok_or_else(|| unauthorized("missing bearer token"))?;
         if let Some(access) = Self::look_up(api, token)? {
             if let Self::Admin(hash) = &access
                 && api.options.token.is_retired(hash).await

@@ -19,7 +19,7 @@ use quorate_types::service::NodePhase;
 use quorate_types::ticket::TICKET_PREFIX;
 use tracing::Instrument as _;
 
-use crate::server::access::{Access, bearer, ticket};
+use crate::server::access::{Access, bearer, bearer_or_api_key, ticket};
 use crate::server::audit::AuditLine;
 use crate::server::connection::{Slot, run_within_budget};
 use crate::server::cors::AllowedOrigin;
@@ -36,6 +36,9 @@ pub(crate) const HEADER_BUFFERING: &str = "x-accel-buffering";
 /// Liveness and readiness paths. They need no token, because health checkers have none.
 pub(crate) const HEALTH_PATH: &str = "/healthz";
 pub(crate) const READY_PATH: &str = "/readyz";
+
+/// The start of the paths that pass an HTTP request to an agent.
+pub(crate) const PASSTHROUGH_PREFIX: &str = "/v1/http/";
 
 /// Wraps a route of the router, which finds the caller and the trace id in the extensions.
 pub(crate) async fn middleware(
@@ -155,7 +158,9 @@ async fn admit(
         return Ok(Access::Anonymous);
     }
 
-    let access = Access::authenticate(api, headers).await?;
+    let is_passthrough = uri.path().starts_with(PASSTHROUGH_PREFIX);
+    let token = if is_passthrough { bearer_or_api_key(headers) } else { bearer(headers) };
+    let access = Access::authenticate(api, token).await?;
     if let Some(claims) = access.ticket() {
         ticket::check_route(claims, row)?;
     }

@@ -2,9 +2,10 @@
 
 use quorate_types::access::hash_secret;
 use quorate_types::problem::ProblemKind;
+use reqwest::Method;
 use serde_json::json;
 
-use crate::server::{Server, json as body_of, problem};
+use crate::server::{Server, TOKEN, json as body_of, problem};
 use crate::walks::routes;
 
 async fn issue(server: &Server, namespaces: &[&str]) -> String {
@@ -73,5 +74,28 @@ async fn call_token_has_no_other_rights() {
         json!({ "name": "a", "call_only": ["llm"], "backup_only": true }),
     ] {
         problem(server.post("/v1/tokens", &body).await, ProblemKind::Invalid).await;
+    }
+}
+
+#[tokio::test]
+async fn api_key_authenticates_only_passthrough_and_is_withheld() {
+    let server = Server::open().await;
+    let token = issue(&server, &[]).await;
+
+    for name in ["x-api-key", "api-key"] {
+        let request = server.anon(Method::GET, "/v1/http/llm/models");
+        let request = request.header(name, &token).header("x-copy", &token).header("x-kept", "1");
+        request.send().await.expect("response");
+        let call = format!("{:?}", server.toy.inside().calls.pop().expect(name).http);
+        assert!(!call.contains(&token) && !call.contains(name), "{call}");
+
+        for request in [
+            server.anon(Method::GET, "/v1/whoami").header(name, TOKEN),
+            server.anon(Method::POST, "/v1/call/echo").header(name, TOKEN),
+            server.anon(Method::GET, "/v1/http/llm/").header(name, "wrong"),
+            server.anon(Method::GET, "/v1/http/llm/").header(name, TOKEN).bearer_auth("wrong"),
+        ] {
+            assert_eq!(request.send().await.expect("response").status(), 401, "{name}");
+        }
     }
 }

@@ -28,9 +28,8 @@ pub(crate) use self::body::read_body;
 use super::calls::Events;
 use crate::server::access::Access;
 use crate::server::body::{drain, is_sent_unasked};
+use crate::server::middleware::PASSTHROUGH_PREFIX as PREFIX;
 use crate::server::{ApiError, ApiResult, Shared};
-
-const PREFIX: &str = "/v1/http/";
 
 /// With the value `false`, tells the `openai` and `anthropic` packages not to repeat a request.
 const HEADER_SHOULD_RETRY: &str = "x-should-retry";

@@ -24,7 +24,7 @@ use quorate_types::{ErrorCode, TraceId};
 
 use super::PREFIX;
 use crate::routes::agents::calls::hints;
-use crate::server::access::{Access, bearer};
+use crate::server::access::{API_KEY_HEADERS, Access, bearer, bearer_or_api_key};
 use crate::server::operation::OCTET_STREAM;
 use crate::server::params::{Parse, parsed, unknown};
 use crate::server::state::timed_out;
@@ -133,11 +133,15 @@ fn split_path(path: &str) -> ApiResult<(String, String)> {
 
 /// The headers that the policy and the agent may see.
 fn passed_on(headers: &HeaderMap) -> Headers {
-    let token = bearer(headers);
+    let token = bearer_or_api_key(headers);
     let as_text =
         headers.iter().map(|(name, value)| (name.to_string(), header_text(value.as_bytes())));
     let mut passed: Headers = as_text.collect();
     drop_hop_by_hop(&mut passed);
+    if bearer(headers).is_none() {
+        // Only one of these was checked, but each may hold a token of the cluster.
+        passed.retain(|(name, _value)| !API_KEY_HEADERS.contains(&name.as_str()));
+    }
     passed.retain(|(name, value)| {
         // Some clients send their key twice, as in `api-key`.
         let has_token = token.is_some_and(|token| value.contains(token));
