@@ -70,7 +70,7 @@ async fn labels_change_without_a_restart_and_metrics_outlive_the_work() {
     let env = TestCluster::of(1).await;
     let file = write_file(env.dir(), "digger.wasm", &reporting_agent());
     env.exits(&format!("plugin run {file} --input queue"), 0, &["metrics [queue=5]"]);
-    env.exits(&format!("agent deploy {file} --label a=1 --label a=2"), 2, &["two values"]);
+    env.exits(&format!("agent deploy {file} --on a=1 --on a=2"), 2, &["two values"]);
     env.run(&format!("agent deploy {file} --no-grants --label zone=a"));
     env.run("call dig --input queue");
     let before = agent_with(&env, "dig").await.expect("a replica");

@@ -92,8 +92,9 @@ pub(crate) struct DeployArgs {
     /// Each replica's share of work under weighted policies.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) weight: u32,
-    /// Label of the replicas, which balancing policies see. Repeatable.
-    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = Label::of_node)]
+    /// Label of the replicas, which balancing policies see. Repeatable: the values of one name are
+    /// joined with commas.
+    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = Label::of_agent)]
     pub(crate) labels: Vec<Label>,
     /// Pass the requests to /v1/http/CAPABILITY to the replicas. Needs a `wasi:http` handler.
     #[arg(long)]

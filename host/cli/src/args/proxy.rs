@@ -26,8 +26,8 @@ pub(crate) struct ProxyArgs {
     /// Agent name, by which policies recognise the server after a restart. Random by default.
     #[arg(long)]
     pub(crate) name: Option<Name>,
-    /// Label that policies see. Repeatable.
-    #[arg(short, long = "label", value_parser = Label::of_node, value_name = "NAME=VALUE")]
+    /// Label that policies see. Repeatable for different names. List several values as model=a,b.
+    #[arg(short, long = "label", value_parser = Label::of_agent, value_name = "NAME=VALUE")]
     pub(crate) labels: Vec<Label>,
     /// The agent's share of work under weighted policies, 1 by default.
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=i64::from(WEIGHT_MAX)))]

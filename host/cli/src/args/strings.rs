@@ -14,6 +14,7 @@ use clap::{Arg, ArgMatches, Command};
 use quorate_types::http::label_warning;
 use quorate_types::member::parse_label;
 use quorate_types::queue::LabelFilter;
+use quorate_types::routing::check_agent_labels;
 use serde::Serialize;
 
 macro_rules! string_types {
@@ -107,6 +108,16 @@ impl Label {
         let pair = text.split_once('=').filter(|(name, _value)| !name.is_empty());
         let (name, value) = pair.ok_or("expected NAME=VALUE")?;
         Ok(Self { name: name.to_owned(), value: value.to_owned() })
+    }
+
+    /// An agent's label has the form of a node's, with a longer value.
+    pub(super) fn of_agent(text: &str) -> Result<Self, String> {
+        let Some((name, value)) = text.split_once('=') else { return Self::of_node(text) };
+        let label = Self { name: name.to_owned(), value: value.to_owned() };
+
+        let alone = BTreeMap::from([(label.name.clone(), label.value.clone())]);
+        check_agent_labels(&alone).map_err(|error| error.to_string())?;
+        Ok(label)
     }
 
     /// A node's label has fewer valid characters than a task's.

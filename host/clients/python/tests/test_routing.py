@@ -174,7 +174,7 @@ class Workers(Case):
             ({"labels": ["zone=a"]}, "`labels` must be a mapping"),
             ({"labels": {"zone": 1}}, "`labels` must be a mapping"),
             ({"labels": {"my zone": "a"}}, "`labels` must be named .* 'my zone'"),
-            ({"labels": {"zone": "é" * 65}}, "at most 128 bytes"),
+            ({"labels": {"zone": "é" * 513}}, "at most 1024 bytes"),
             ({"labels": {"zone": "a\n"}}, "control characters"),
             ({"labels": {f"l{n}": "" for n in range(33)}}, "too many labels: 33"),
             *[({"weight": it}, "`weight` must be") for it in (-1, 1_000_001, 0.5, True, "2")],

@@ -7,7 +7,7 @@ import type { CallOptions, SubmitOptions, WorkerOptions } from "./options.js";
 // The API's limits.
 const LABELS_MAX = 32;
 const LABEL_NAME = /^[A-Za-z0-9._/-]{1,63}$/;
-const LABEL_VALUE_BYTES_MAX = 128;
+const LABEL_VALUE_BYTES_MAX = 1024;
 const WEIGHT_MAX = 1_000_000;
 const COST_MAX = 2 ** 32 - 1;
 

@@ -212,19 +212,31 @@ pub(crate) fn parse_env(settings: &[Setting]) -> Result<BTreeMap<String, String>
     Ok(env)
 }
 
-fn label_map(flag: &str, labels: &[Label]) -> Result<BTreeMap<String, String>, String> {
+fn node_selector(labels: &[Label]) -> Result<BTreeMap<String, String>, String> {
     let mut map = BTreeMap::new();
     for Label { name, value } in labels {
         if map.insert(name.clone(), value.clone()).is_some_and(|other| other != *value) {
-            return Err(format!("{flag} gives the label `{name}` two values"));
+            return Err(format!("--on gives the label `{name}` two values"));
         }
     }
     Ok(map)
 }
 
+/// Joins the different values of each name with commas, in their order.
+fn joined_labels(labels: &[Label]) -> BTreeMap<String, String> {
+    let mut lists: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for Label { name, value } in labels {
+        let list = lists.entry(name).or_default();
+        if !list.contains(&value.as_str()) {
+            list.push(value);
+        }
+    }
+    lists.into_iter().map(|(name, list)| (name.to_owned(), list.join(","))).collect()
+}
+
 fn spec_of(args: &DeployArgs) -> anyhow::Result<DeploymentSpec> {
     let usage = |message: String| fatal(Exit::Usage, message, "quorate agent deploy --help");
-    let on = label_map("--on", &args.on).map_err(usage)?;
+    let on = node_selector(&args.on).map_err(usage)?;
     let grant = |choice: &Choice<Grant>| match choice {
         Ok(grant) => Ok(grant.name().to_owned()),
         Err(name) => {
@@ -246,7 +258,7 @@ fn spec_of(args: &DeployArgs) -> anyhow::Result<DeploymentSpec> {
     spec.swarms = args.swarms.iter().map(String::from).collect();
     spec.env = parse_env(&args.env).map_err(usage)?;
     spec.secrets = args.secrets.iter().map(|name| name.expose().to_owned()).collect();
-    spec.labels = label_map("--label", &args.labels).map_err(usage)?;
+    spec.labels = joined_labels(&args.labels);
     spec.passthrough = args.passthrough;
 
     check_variables(&spec.env, &spec.secrets).map_err(|error| usage(error.to_string()))?;
@@ -372,4 +384,16 @@ fn fields(view: &DeploymentView) -> Table {
         table.field(&replica.name, format!("{} on {}{agent}{reason}", replica.state, replica.node));
     }
     table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_label_becomes_a_list() {
+        let label = |value: &str| Label { name: "model".to_owned(), value: value.to_owned() };
+        let joined = joined_labels(&["llama3:8b", "claude@2025", "llama3:8b"].map(label));
+        assert_eq!(joined["model"], "llama3:8b,claude@2025");
+    }
 }

@@ -12,7 +12,7 @@ from ._values import without_none
 # The API's limits.
 _LABELS_MAX = 32
 _LABEL_NAME = re.compile(r"[A-Za-z0-9._/-]{1,63}")
-_LABEL_VALUE_BYTES_MAX = 128
+_LABEL_VALUE_BYTES_MAX = 1024
 _WEIGHT_MAX = 1_000_000
 _COST_MAX = 2**32 - 1
 

@@ -151,7 +151,7 @@ scenario("bad routing options fail at once", async ({ client }) => {
     [{ labels: new Map([["zone", "a"]]) }, /`labels` must be an object/],
     [{ labels: { zone: 1 } }, /`labels.zone` must be a string/],
     [{ labels: { "my zone": "a" } }, /`labels` must be named .* 'my zone'/],
-    [{ labels: { zone: "é".repeat(65) } }, /at most 128 bytes/],
+    [{ labels: { zone: "é".repeat(513) } }, /at most 1024 bytes/],
     [{ labels: { zone: "a\n" } }, /control characters/],
     [{ labels: numbered(33, "") }, /too many labels: 33/],
     ...[-1, 1_000_001, 0.5, NaN, "2"].map((weight) => [{ weight }, /`weight` must be/]),

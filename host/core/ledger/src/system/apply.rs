@@ -162,7 +162,7 @@ impl System {
         let Registration { spec, standby_for, plugin, options, profile } = registration;
         check_agent(&spec)?;
         check_options(&options)?;
-        profile.check()?;
+        profile.check_at(cx.level)?;
         if let Some(name) =
             profile.pausing.iter().find(|it| !spec.capabilities.names().contains(it))
         {

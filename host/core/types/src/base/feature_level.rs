@@ -206,4 +206,7 @@ pub const FEATURE_LEVEL_TICKETS: u32 = 27;
 /// The level that adds tokens for calls only.
 pub const FEATURE_LEVEL_CALL_TOKENS: u32 = 27;
 
+/// The level from which the value of an agent's label can be longer than that of a node's.
+pub const FEATURE_LEVEL_LONG_LABELS: u32 = 27;
+
 pub use super::error::legacy::NEEDS_UPGRADE;

@@ -16,7 +16,7 @@ use crate::view::MemberView;
 
 const LABELS_MAX: usize = 32;
 const LABEL_KEY_BYTES_MAX: usize = 63;
-const LABEL_VALUE_BYTES_MAX: usize = 128;
+pub(crate) const LABEL_VALUE_BYTES_MAX: usize = 128;
 
 /// A member's part in the cluster, which is fixed when the member is admitted.
 #[derive(
@@ -77,7 +77,15 @@ pub fn parse_label(text: &str) -> Result<(String, String), String> {
     check_label(key, value).map(|()| (key.to_owned(), value.to_owned()))
 }
 
-pub(crate) fn check_label(key: &str, value: &str) -> Result<(), String> {
+fn check_label(key: &str, value: &str) -> Result<(), String> {
+    check_label_within(key, value, LABEL_VALUE_BYTES_MAX)
+}
+
+pub(crate) fn check_label_within(
+    key: &str,
+    value: &str,
+    value_bytes_max: usize,
+) -> Result<(), String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._/-".contains(&byte);
     if !(1..=LABEL_KEY_BYTES_MAX).contains(&key.len()) || !key.bytes().all(is_allowed) {
         return Err(format!(
@@ -85,9 +93,9 @@ pub(crate) fn check_label(key: &str, value: &str) -> Result<(), String> {
              `/` and `-`"
         ));
     }
-    if value.len() > LABEL_VALUE_BYTES_MAX || value.chars().any(char::is_control) {
+    if value.len() > value_bytes_max || value.chars().any(char::is_control) {
         return Err(format!(
-            "invalid value of label `{key}`; use at most {LABEL_VALUE_BYTES_MAX} bytes, and no \
+            "invalid value of label `{key}`; use at most {value_bytes_max} bytes, and no \
              control characters"
         ));
     }

@@ -8,9 +8,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{RequestError, check_size};
+use crate::feature_level::FEATURE_LEVEL_LONG_LABELS;
 use crate::id::Digest;
 use crate::limits::LABELS_MAX;
-use crate::member::{Labels, check_label};
+use crate::member::{LABEL_VALUE_BYTES_MAX, Labels, check_label_within};
 use crate::run::check_version;
 
 /// The task label that holds the routing key.
@@ -28,6 +29,12 @@ pub const METRIC_NAME_BYTES_MAX: usize = 48;
 pub const METRICS_TTL: Duration = Duration::from_secs(10);
 /// The part of an input that a policy can have hashed, bytes.
 pub const PREFIX_BYTES_MAX: usize = 256 << 10;
+
+/// The longest value of an agent's label, bytes. That is enough for a list of about 30 models.
+pub const AGENT_LABEL_VALUE_BYTES_MAX: usize = 1024;
+/// The names and values of all labels of one agent, bytes. Every node and policy holds a copy, so
+/// this is little more than the 6 KiB that short values can reach.
+pub const AGENT_LABELS_BYTES_MAX: usize = 8 << 10;
 
 /// The longest name and value of a call's label, bytes. Tasks have the same limits.
 const WORK_LABEL_BYTES_MAX: (usize, usize) = (128, 256);
@@ -89,19 +96,48 @@ impl AgentProfile {
 
     /// Validates the labels, the weight and the version. Fails with `Invalid`.
     pub fn check(&self) -> Result<(), RequestError> {
+        self.check_at(FEATURE_LEVEL_LONG_LABELS)
+    }
+
+    /// Like [`Self::check`], by the rules of a feature level.
+    pub fn check_at(&self, level: u32) -> Result<(), RequestError> {
         if let Some(weight) = self.weight.filter(|weight| *weight > WEIGHT_MAX) {
             let reason = format!("weight is {weight}; it must be from 0 to {WEIGHT_MAX}");
             return Err(RequestError::Invalid(reason));
         }
         self.version.as_deref().map_or(Ok(()), check_version)?;
+
+        if level < FEATURE_LEVEL_LONG_LABELS {
+            return check_labels_within(&self.labels, LABEL_VALUE_BYTES_MAX);
+        }
         check_agent_labels(&self.labels)
     }
 }
 
-/// Validates an agent's labels, which have the form of a node's. Fails with `Invalid`.
+/// Validates an agent's labels, which have the form of a node's with longer values. Fails with
+/// `Invalid`.
 pub fn check_agent_labels(labels: &Labels) -> Result<(), RequestError> {
+    check_labels_within(labels, AGENT_LABEL_VALUE_BYTES_MAX)?;
+
+    let bytes: usize = labels.iter().map(|(name, value)| name.len() + value.len()).sum();
+    if bytes > AGENT_LABELS_BYTES_MAX {
+        let reason =
+            format!("the labels have {bytes} bytes in all; the limit is {AGENT_LABELS_BYTES_MAX}");
+        return Err(RequestError::Invalid(reason));
+    }
+    Ok(())
+}
+
+/// Whether one of an agent's labels has a value that needs [`FEATURE_LEVEL_LONG_LABELS`].
+pub fn has_long_label(labels: &Labels) -> bool {
+    labels.values().any(|value| value.len() > LABEL_VALUE_BYTES_MAX)
+}
+
+fn check_labels_within(labels: &Labels, value_bytes_max: usize) -> Result<(), RequestError> {
     check_label_count(labels)?;
-    let checked = labels.iter().try_for_each(|(name, value)| check_label(name, value));
+    let checked = labels
+        .iter()
+        .try_for_each(|(name, value)| check_label_within(name, value, value_bytes_max));
     checked.map_err(RequestError::Invalid)
 }
 
@@ -311,6 +347,27 @@ pub struct WorkInputs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn agent_labels_can_list_models() {
+        let profile = |value: &str, count: usize| {
+            let labels = (0..count).map(|number| (format!("model{number}"), value.to_owned()));
+            AgentProfile::new(labels.collect(), None, false)
+        };
+        let earlier = FEATURE_LEVEL_LONG_LABELS - 1;
+
+        let models = profile("meta-llama/Llama-3.1-8B,llama3:8b,claude@2025", 1);
+        assert_eq!(models.check_at(earlier), Ok(()));
+        assert!(!has_long_label(&profile(&"m".repeat(128), 1).labels));
+
+        let long = profile(&"m".repeat(129), 1);
+        assert!(has_long_label(&long.labels));
+        assert!(long.check_at(earlier).is_err());
+
+        assert_eq!(profile(&"m".repeat(1024), 7).check(), Ok(()));
+        assert!(profile(&"m".repeat(1024), 8).check().is_err());
+        assert!(profile(&"m".repeat(1025), 1).check().is_err());
+    }
 
     #[test]
     fn metric_that_is_not_finite_has_no_value() {

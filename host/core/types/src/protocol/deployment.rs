@@ -13,8 +13,8 @@ use crate::agent::CapabilitySet;
 use crate::agent_log::LogQuery;
 use crate::base::tolerant::tolerant_in_responses;
 use crate::feature_level::{
-    FEATURE_LEVEL_PROGRAMS, FEATURE_LEVEL_ROUTING, FEATURE_LEVEL_SECRETS, FEATURE_LEVEL_SWARMS,
-    FEATURE_LEVEL_WORKERS,
+    FEATURE_LEVEL_LONG_LABELS, FEATURE_LEVEL_PROGRAMS, FEATURE_LEVEL_ROUTING,
+    FEATURE_LEVEL_SECRETS, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS,
 };
 use crate::id::{AgentId, Digest, Incarnation, Index, NodeId};
 use crate::plugin::Version;
@@ -179,7 +179,9 @@ impl DeploymentSpec {
     pub fn level(&self) -> u32 {
         let grants_files =
             self.grants.iter().flatten().any(|it| it.trim().eq_ignore_ascii_case("files"));
-        if grants_files || !self.has_instance_settings_of(&Self::default()) {
+        if crate::routing::has_long_label(&self.labels) {
+            FEATURE_LEVEL_LONG_LABELS
+        } else if grants_files || !self.has_instance_settings_of(&Self::default()) {
             FEATURE_LEVEL_PROGRAMS
         } else if !self.labels.is_empty() || self.passthrough {
             FEATURE_LEVEL_ROUTING

@@ -15,7 +15,9 @@ use quorate_ledger::{
 };
 use quorate_types::agent::{AgentOptions, Registration};
 use quorate_types::error::legacy;
+use quorate_types::feature_level::FEATURE_LEVEL_LONG_LABELS;
 use quorate_types::plugin::SignatureStatus;
+use quorate_types::routing::has_long_label;
 use quorate_types::{AgentSpec, CapabilitySet, Digest, Incarnation, Reply, Request, Time};
 
 use super::HostedAgents;
@@ -133,6 +135,7 @@ impl HostedAgents {
         let reason = if local.standby_for.is_some() && !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING)
             || !local.swarms.is_empty() && !cx.supports(FEATURE_LEVEL_SWARMS)
             || !local.profile.is_default() && !cx.supports(FEATURE_LEVEL_ROUTING)
+            || has_long_label(&local.profile.labels) && !cx.supports(FEATURE_LEVEL_LONG_LABELS)
         {
             LEVEL_TOO_LOW
         } else if local.release.is_some() && self.versions.current(index) == Digest::default() {
