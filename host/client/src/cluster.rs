@@ -21,6 +21,7 @@ use quorate_types::agent_log::AgentLogs;
 use quorate_types::http::{
     ApplyPolicy, CanaryReport, Cluster, DEADLINE_MS_MAX, Members, Policies, PolicyDecisions, Stored,
 };
+use quorate_types::policy_rules::PolicyRules;
 use quorate_types::query::Consistency;
 use quorate_types::replay::{FailureDecision, RecordedDecision};
 use quorate_types::rollout::Plan;
@@ -28,6 +29,7 @@ use quorate_types::rollout::RolloutAction;
 use quorate_types::view::{MemberView, NodeView, PolicyView};
 use quorate_types::{Digest, PolicyEpoch};
 use reqwest::Method;
+use serde::Serialize;
 
 use crate::client::Client;
 use crate::error::ClientError;
@@ -61,6 +63,25 @@ pub struct PolicyOptions {
     pub plan: Plan,
     /// The policy's configuration: JSON, or empty for none.
     pub config: String,
+}
+
+/// The JSON body that applies a policy. Older nodes reject the fields that they do not know.
+#[derive(Serialize)]
+struct ApplyBody {
+    #[serde(flatten)]
+    released: ApplyPolicy,
+    #[serde(skip_serializing_if = "PolicyRules::is_default")]
+    rules: PolicyRules,
+}
+
+fn apply_request(slot: &str) -> HttpRequest {
+    HttpRequest::post(&["v1", "policies", slot])
+        .timeout(Duration::from_millis(DEADLINE_MS_MAX))
+        .retry(crate::http::retry::RetryMode::IfNotAccepted)
+}
+
+fn json_text(value: &impl Serialize) -> Result<String, ClientError> {
+    serde_json::to_string(value).map_err(|error| ClientError::Setup(error.into()))
 }
 
 impl From<Plan> for PolicyOptions {
@@ -162,21 +183,27 @@ impl Client {
         source: PolicySource,
         options: impl Into<PolicyOptions>,
     ) -> Result<PolicyView, ClientError> {
+        self.apply_policy_with(slot, source, options, PolicyRules::default()).await
+    }
+
+    /// Like [`Self::apply_policy`], with a balancer's rules. The plan's limits are sent as they are,
+    /// so start from [`PolicyRules::default_limits`].
+    pub async fn apply_policy_with(
+        &self,
+        slot: &str,
+        source: PolicySource,
+        options: impl Into<PolicyOptions>,
+        rules: PolicyRules,
+    ) -> Result<PolicyView, ClientError> {
         let PolicyOptions { force, allow_slow, plan, config } = options.into();
-        let request = HttpRequest::post(&["v1", "policies", slot])
-            .timeout(Duration::from_millis(DEADLINE_MS_MAX))
-            .retry(crate::http::retry::RetryMode::IfNotAccepted);
-        let plan_json =
-            serde_json::to_string(&plan).map_err(|error| ClientError::Setup(error.into()))?;
-        let body = |builtin, digest, name| ApplyPolicy {
-            builtin,
-            digest,
-            name,
-            force,
-            allow_slow,
-            plan: plan.clone(),
-            config: config.clone(),
+        let body = |builtin, digest, name| {
+            let plan = plan.clone();
+            let config = config.clone();
+            let released = ApplyPolicy { builtin, digest, name, force, allow_slow, plan, config };
+            ApplyBody { released, rules }
         };
+
+        let request = apply_request(slot);
         let request = match source {
             PolicySource::Builtin(name) => request.json(&body(Some(name), None, None))?,
             PolicySource::Blob(digest, name) => {
@@ -184,10 +211,16 @@ impl Client {
             }
             PolicySource::Component(content, name) => {
                 let request = request.query("name", name).query("force", force);
-                let request = request.query("allow_slow", allow_slow).query("plan", plan_json);
-                // Older nodes reject the `config` parameter.
+                let request =
+                    request.query("allow_slow", allow_slow).query("plan", json_text(&plan)?);
+                // Older nodes reject the parameters `config` and `rules`.
                 let request =
                     if config.is_empty() { request } else { request.query("config", &config) };
+                let request = if rules.is_default() {
+                    request
+                } else {
+                    request.query("rules", json_text(&rules)?)
+                };
                 request.body(COMPONENT, content)
             }
         };

@@ -94,7 +94,7 @@ async fn set_up_everything(env: &TestCluster, dir: &Path) {
              --mount {at}/db:/db:rw --memory 96MiB --success-status 3 --stream-output --swarm s \
              --fresh --standby-for main"
         ),
-        r#"policy apply peak-ewma --config {"choices":3} --for-namespace shop -c site"#,
+        r#"policy apply peak-ewma --config {"choices":3} --for-namespace shop -c site --on-error reject --rollback-if refused>5%"#,
         "policy apply fixed-retry --slot failure",
         "quota set api -n shop --queue q --running 2 --waiting 9 --rate 5/10s --burst 2",
         "quota set keys -n shop --key t/* --ordered --weight 3",

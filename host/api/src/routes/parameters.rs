@@ -103,6 +103,7 @@ parameters! {
     FORCE: bool = "force", "Applies the component even if a live member is not ready.";
     ALLOW_SLOW: bool = "allow_slow", "Applies the component even if it embeds a slow runtime.";
     PLAN: String = "plan", "The component's rollout plan, as JSON.";
+    RULES: String = "rules", "The balancer's rules, as JSON.";
     CONFIG: String = "config", "The component's configuration, as JSON.";
     ACTORS: bool = "actors", "Names the admin token as an actor too.";
     DECISIONS_LIMIT: u32 = "limit", "The page size; 100 by default.", within(1, u32::MAX as u64);

@@ -4,7 +4,6 @@
 use axum::response::IntoResponse;
 use futures::TryFutureExt as _;
 use quorate_types::access::Role;
-use quorate_types::http::ApplyPolicy;
 use quorate_types::kv::LockKind::{Election, Lock};
 use quorate_types::service::RolloutAction;
 use quorate_types::swarm::Recipients;
@@ -342,8 +341,8 @@ pub(crate) static ROUTES: &[Route] = &[
         "get a slot's policies with their configurations").params(&[CONSISTENCY]).shared(),
     route!(Post "/v1/policies/{slot}", OPERATOR, Cluster, policies::apply(),
         "apply {builtin} or {digest, name}, by {plan}; or the body as a component, by the query")
-        .params(&[POLICY_NAME, FORCE, ALLOW_SLOW, PLAN, CONFIG.payload()])
-        .parses::<ApplyPolicy>().bytes().shared(),
+        .params(&[POLICY_NAME, FORCE, ALLOW_SLOW, PLAN, RULES, CONFIG.payload()])
+        .parses::<policies::ApplyRequest>().bytes().shared(),
     route!(Delete "/v1/policies/{slot}", OPERATOR, Cluster, policies::remove(),
         "remove a scoped slot, so that the next wider one serves its work").shared(),
     route!(Post "/v1/policies/{slot}/promote", OPERATOR, Cluster, policies::control(RolloutAction::Promote),

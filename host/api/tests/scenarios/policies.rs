@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_api::ApiOptions;
-use quorate_types::Digest;
+use quorate_types::policy_rules::PolicyRules;
+use quorate_types::policy_slot::OnError;
 use quorate_types::problem::ProblemKind;
+use quorate_types::{Digest, Request};
 use reqwest::Method;
 use serde_json::json;
 
@@ -39,6 +41,46 @@ async fn policy_applies_by_name_bytes_or_digest() {
     // One node reports its current status, and the other is unreachable.
     now["nodes"] = json!({ "1": "its component is being fetched", "2": "it does not answer" });
     assert_eq!(server.get("/v1/policies").await["policies"][0], now);
+}
+
+/// The rules and the trap limit of the latest policy that the node was asked to apply.
+fn last_applied(server: &Server) -> (PolicyRules, Option<u64>) {
+    let asked = server.toy.inside().asked.clone();
+    let found = asked.into_iter().rev().find_map(|(mut request, _deadline)| {
+        if let Request::As(_actor, inner) = request {
+            request = *inner;
+        }
+        let Request::ApplyPolicy { rules, plan, .. } = request else { return None };
+        Some((rules, plan.limits.traps))
+    });
+    found.expect("a policy was applied")
+}
+
+#[tokio::test]
+async fn rejecting_policy_has_no_trap_limit_unless_one_is_sent() {
+    let server = server().await;
+    let rules = json!({ "on_error": "reject", "refused_ppm": 50_000 });
+    let rejecting = PolicyRules::new(OnError::Reject, Some(50_000));
+
+    for (plan, traps) in [
+        (json!({}), None),
+        (json!({ "limits": { "error_ppm": 1 } }), None),
+        (json!({ "limits": { "traps": 2 } }), Some(2)),
+    ] {
+        let body = json!({ "builtin": "load-aware", "rules": rules, "plan": plan });
+        body_of(server.post("/v1/policies/balancer", &body).await, 200).await;
+        assert_eq!(last_applied(&server), (rejecting, traps), "{plan}");
+
+        let upload = format!("POST /v1/policies/balancer?name=mine&rules={rules}&plan={plan}");
+        body_of(server.send(&upload, &[], "component").await, 200).await;
+        assert_eq!(last_applied(&server), (rejecting, traps), "{plan}");
+    }
+
+    server.post("/v1/policies/balancer", &json!({ "builtin": "load-aware" })).await;
+    assert_eq!(last_applied(&server), (PolicyRules::default(), Some(2)));
+
+    let misspelt = json!({ "builtin": "load-aware", "rules": { "on_eror": "reject" } });
+    problem(server.post("/v1/policies/balancer", &misspelt).await, ProblemKind::Invalid).await;
 }
 
 #[tokio::test]

@@ -1,12 +1,16 @@
 //! Arguments of `quorate policy`, and the rollout plan that they describe.
 
+use std::fmt;
 use std::ops::Deref;
+use std::str::FromStr;
 use std::time::Duration;
 
+use clap::builder::TypedValueParser;
 use clap::{Args, Subcommand};
 use quorate_types::Digest;
-use quorate_types::policy_slot::{PolicyScope, PolicySlotName};
-use quorate_types::rollout::{Limits, Plan, Stage, WHOLE_PPM, parse_share};
+use quorate_types::policy_rules::{PolicyRules, RollbackCriteria};
+use quorate_types::policy_slot::{OnError, PolicyScope, PolicySlotName};
+use quorate_types::rollout::{ParsePlanError, Plan, Stage, WHOLE_PPM, parse_share};
 
 use super::strings::{Name, PathOrName, Text};
 use super::value::{self, OpenSet, SECOND, millis};
@@ -230,12 +234,49 @@ pub(crate) struct RolloutArgs {
     /// Monitor the activated policy for this long, and until it has made at least one choice.
     #[arg(long, value_parser = value::duration(SECOND, ..), default_value = "60s", value_name = "DURATION")]
     pub(crate) soak: Duration,
-    /// Rollback thresholds, such as error>0.5%,p99>+20%,traps>2, or `none`.
-    #[arg(long, default_value_t = Plan::default().limits, value_name = "LIMITS")]
-    pub(crate) rollback_if: Limits,
+    /// Rollback thresholds, such as error>0.5%,p99>+20%,refused>5%,traps>2, or `none`. Unless you
+    /// name another count or pass --on-error reject, traps>2 applies.
+    #[arg(long, value_name = "LIMITS")]
+    pub(crate) rollback_if: Option<RollbackIf>,
+    /// What happens to a request on which a balancer fails: the native fallback picks, or the
+    /// request is rejected.
+    #[arg(long, value_parser = on_error(), default_value = "fallback", value_name = "MODE")]
+    pub(crate) on_error: OnError,
+}
+
+fn on_error() -> impl TypedValueParser<Value = OnError> {
+    value::one_of(vec![("fallback", OnError::Fallback), ("reject", OnError::Reject)])
+}
+
+/// A valid list of rollback thresholds. Its defaults depend on the error mode, so it stays text.
+#[derive(Clone, Debug)]
+pub(crate) struct RollbackIf(String);
+
+impl fmt::Display for RollbackIf {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl FromStr for RollbackIf {
+    type Err = ParsePlanError;
+
+    fn from_str(text: &str) -> Result<Self, ParsePlanError> {
+        text.parse::<RollbackCriteria>()?;
+        Ok(Self(text.to_owned()))
+    }
 }
 
 impl RolloutArgs {
+    /// The thresholds and the rules that the flags describe.
+    pub(crate) fn criteria(&self) -> anyhow::Result<RollbackCriteria> {
+        if let Some(RollbackIf(text)) = &self.rollback_if {
+            return Ok(RollbackCriteria::parse(text, self.on_error)?);
+        }
+        let rules = PolicyRules::new(self.on_error, None);
+        Ok(RollbackCriteria::new(rules.default_limits(), rules))
+    }
+
     /// Builds the plan. Fails if a canary share is lower than the one before it.
     pub(crate) fn plan(&self) -> anyhow::Result<Plan> {
         if !self.canary.is_sorted() {
@@ -253,7 +294,7 @@ impl RolloutArgs {
         let shares = self.canary.iter().filter(|share| **share < WHOLE_PPM);
         let canary = shares.map(|share_ppm| Stage { share_ppm: *share_ppm, span_ms: millis(step) });
         let stages = shadow.into_iter().chain(canary).collect();
-        Ok(Plan { stages, soak_ms: millis(self.soak), limits: self.rollback_if })
+        Ok(Plan { stages, soak_ms: millis(self.soak), limits: self.criteria()?.limits })
     }
 }
 
@@ -291,6 +332,14 @@ mod tests {
         );
         assert_eq!(plan("--shadow 0 --canary 100% --soak 0").stages, []);
         assert_eq!(plan("--step 1s"), Plan::default());
+    }
+
+    #[test]
+    fn rejecting_policy_rolls_back_on_traps_only_if_asked() {
+        assert_eq!(plan("--on-error fallback --rollback-if refused>5%"), Plan::default());
+        assert_eq!(plan("--on-error reject").limits.traps, None);
+        assert_eq!(plan("--on-error reject --rollback-if error>1%").limits.traps, None);
+        assert_eq!(plan("--on-error reject --rollback-if traps>2").limits.traps, Some(2));
     }
 
     #[test]

@@ -5,6 +5,8 @@
 //! testing would eventually fail any version by chance, so the significance threshold is much
 //! stricter during a stage than at its end.
 
+use quorate_types::policy_rules::RollbackCriteria;
+use quorate_types::policy_slot::OnError;
 use quorate_types::rollout::{CALLS_FOR_TAIL, Limits, VersionStats, share_text};
 
 /// Significance thresholds in standard deviations: during a stage, and at its end for errors and
@@ -21,43 +23,68 @@ const P99_PPM: u32 = 990_000;
 
 /// Returns the reason to roll the new version back, if any. `ends` is true at the end of a stage.
 pub fn rollback_reason(
-    limits: &Limits,
+    criteria: &RollbackCriteria,
     before: &VersionStats,
     new: &VersionStats,
     ends: bool,
 ) -> Option<String> {
+    let RollbackCriteria { limits, rules, .. } = criteria;
     if let Some(most) = limits.traps
         && new.traps > most
     {
+        let effect = if rules.on_error == OnError::Reject {
+            "those requests were rejected"
+        } else {
+            "its native fallback answered"
+        };
         return Some(format!(
-            "it failed {} times, and its native fallback answered; why is in the nodes' logs",
+            "it failed {} times, and {effect}; why is in the nodes' logs",
             new.traps
         ));
     }
+
     let z = |at_the_end| if ends { at_the_end } else { Z_DURING_STAGE };
-    errors(limits, before, new, z(Z_ERRORS_AT_END))
+    let rate = |limit_ppm: Option<u32>, verb: &str, count: fn(&VersionStats) -> u64| {
+        is_too_frequent(limit_ppm?, count, before, new, z(Z_ERRORS_AT_END)).then(|| {
+            let new = percent(count(new), new.calls);
+            let before = percent(count(before), before.calls);
+            format!("{new} of its calls {verb}, and {before} of those of the version before")
+        })
+    };
+    rate(limits.error_ppm, "failed", |stats| stats.errors)
+        .or_else(|| rate(rules.refused_ppm, "were refused", |stats| stats.refused))
         .or_else(|| tail(limits, before, new, z(Z_TAIL_AT_END)))
 }
 
 /// Whether both versions have enough calls to conclude that the new one meets its limits.
-pub fn has_enough_calls(limits: &Limits, before: &VersionStats, new: &VersionStats) -> bool {
-    limits.calls_missing(before.calls, new.calls) == [0, 0]
+pub fn has_enough_calls(
+    criteria: &RollbackCriteria,
+    before: &VersionStats,
+    new: &VersionStats,
+) -> bool {
+    criteria.calls_missing(before.calls, new.calls) == [0, 0]
 }
 
-fn errors(limits: &Limits, before: &VersionStats, new: &VersionStats, z: f64) -> Option<String> {
-    let most = f64::from(limits.error_ppm?) / 1e6;
-    let found = Proportion { count: to_f64(new.errors), all: to_f64(new.calls) };
-    // If the previous version fails as often, the policy is not the cause.
+/// Whether the new version's share of the calls that `count` selects is significantly above both
+/// the limit and the previous version's share.
+fn is_too_frequent(
+    limit_ppm: u32,
+    count: fn(&VersionStats) -> u64,
+    before: &VersionStats,
+    new: &VersionStats,
+    z: f64,
+) -> bool {
+    let most = f64::from(limit_ppm) / 1e6;
+    let found = Proportion { count: to_f64(count(new)), all: to_f64(new.calls) };
+    // If the previous version does as badly, the policy is not the cause.
     let baseline = Proportion {
-        count: to_f64(before.errors) + most * PRIOR_CALLS,
+        count: to_f64(count(before)) + most * PRIOR_CALLS,
         all: to_f64(before.calls) + PRIOR_CALLS,
     };
+
     let expected = found.all * most;
     let is_too_much = found.count > expected + z * (expected * (1.0 - most).max(0.0)).sqrt();
-    (is_too_much && found.exceeds(&baseline, z)).then(|| {
-        let (new, before) = (percent(new.errors, new.calls), percent(before.errors, before.calls));
-        format!("{new} of its calls failed, and {before} of those of the version before")
-    })
+    is_too_much && found.exceeds(&baseline, z)
 }
 
 /// Scales the new version's latencies down by the allowed slowdown, and takes the slowest 1 % of
@@ -125,7 +152,7 @@ mod tests {
     use super::*;
     use crate::versions::CONTROL_PPM;
 
-    fn limits() -> Limits {
+    fn limits() -> RollbackCriteria {
         "error>0.5%,p99>+20%,traps>0".parse().expect("limits")
     }
 
@@ -220,6 +247,20 @@ mod tests {
             let back = worse.rollbacks(stages);
             assert!(back >= 990, "{back} of 1000, by {stages:?}");
         }
+    }
+
+    #[test]
+    fn refusals_count_only_with_a_limit_and_above_the_baseline() {
+        let stats = |refused| VersionStats { calls: 1000, refused, ..VersionStats::default() };
+        let reason = |limits: &str, before, new| {
+            rollback_reason(&limits.parse().expect("limits"), &stats(before), &stats(new), true)
+        };
+
+        let expected = "30% of its calls were refused, and 1% of those of the version before";
+        assert_eq!(reason("refused>5%", 10, 300).as_deref(), Some(expected));
+        assert_eq!(reason("refused>5%", 300, 300), None, "the previous version refuses as many");
+        assert_eq!(reason("refused>5%", 0, 40), None, "the share is within the limit");
+        assert_eq!(reason("error>1%", 10, 300), None);
     }
 
     #[test]

@@ -15,6 +15,7 @@ use quorate_types::kv::LeaseId;
 use quorate_types::member::MemberRequest;
 use quorate_types::passthrough::ResponseHead;
 use quorate_types::plugin::RegistryChange;
+use quorate_types::policy_rules::PolicyRules;
 use quorate_types::policy_slot::{PolicyKind, PolicySlotName};
 use quorate_types::progress::Progress;
 use quorate_types::rollout::Plan;
@@ -435,4 +436,5 @@ pub(crate) struct ApplySpec {
     pub(crate) allow_slow: bool,
     pub(crate) plan: Plan,
     pub(crate) config: String,
+    pub(crate) rules: PolicyRules,
 }

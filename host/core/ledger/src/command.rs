@@ -22,6 +22,7 @@ use quorate_types::feature_level::{
 };
 use quorate_types::idempotency::Idempotency;
 use quorate_types::plugin::PluginOrigin;
+use quorate_types::policy_rules::PolicyRules;
 use quorate_types::queue::ScopedName;
 use quorate_types::quota::QuotaChange;
 use quorate_types::rollout::Plan;
@@ -317,6 +318,9 @@ pub struct Activate {
     pub world: String,
     /// The configuration passed to the policy.
     pub config: Bytes,
+    /// A balancer's rules.
+    #[serde(default, skip_serializing_if = "PolicyRules::is_default")]
+    pub rules: PolicyRules,
 }
 
 /// A new policy version and its rollout plan.

@@ -17,6 +17,7 @@ pub mod kv;
 pub mod member;
 pub mod passthrough;
 pub mod plugin;
+pub mod policy_rules;
 pub mod policy_slot;
 pub mod progress;
 pub mod query;

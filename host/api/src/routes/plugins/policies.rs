@@ -4,20 +4,22 @@ use axum::http::header::CONTENT_TYPE;
 use quorate_types::ErrorCode;
 use quorate_types::agent_log::{AgentLogs, POLICY_LOG_NAMESPACE};
 use quorate_types::http::{
-    ApplyPolicy, CanaryReport, DEADLINE_MS_MAX, DetailedDecisions, Policies, VersionStatsView,
+    CanaryReport, DEADLINE_MS_MAX, DetailedDecisions, Policies, VersionStatsView,
 };
 use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::plugin::AGENT_SLOT_PREFIX;
+use quorate_types::policy_rules::PolicyRules;
 use quorate_types::policy_slot::{
-    PolicyKind, PolicySlotName, SlotPolicies, SlotRequest, is_scoped,
+    AppliedPolicy, PolicyKind, PolicySlotName, SlotPolicies, SlotRequest, is_scoped,
 };
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::replay::FailureDecision;
+use quorate_types::rollout::Plan;
 use quorate_types::service::{Consistency, RolloutAction, op};
 use quorate_types::view::{NodeView, PolicyView};
 use quorate_types::{Digest, Request};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::routes::agents::deployments::{gather, window};
 use crate::routes::blobs;
@@ -76,6 +78,53 @@ fn refresh_statuses(policy: &mut PolicyView, nodes: &[NodeView]) {
     policy.nodes.extend(status.map(|(node, status)| (node, status.clone())));
 }
 
+/// A request to apply a built-in or stored policy: `POST /v1/policies/{slot}` with a JSON body.
+// This extends `http::ApplyPolicy`, which is released and cannot gain fields.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(rename = "ApplyPolicy")]
+pub(crate) struct ApplyRequest {
+    /// The name of a built-in policy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    builtin: Option<String>,
+    /// A component that the cluster holds as a blob.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    digest: Option<Digest>,
+    /// The policy's display name. A built-in policy has its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
+    /// Apply even if a live member is not ready.
+    force: bool,
+    /// Apply even if the component embeds a language runtime and is slow.
+    allow_slow: bool,
+    /// The rollout plan. The default activates at once and monitors for a minute.
+    plan: Plan,
+    /// The policy's configuration: a string of JSON in the policy's own schema, or empty for none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    config: String,
+    /// A balancer's rules. With `on_error` set to `reject`, `plan.limits.traps` has no default.
+    #[serde(skip_serializing_if = "PolicyRules::is_default")]
+    rules: PolicyRules,
+}
+
+impl ApplyRequest {
+    /// Makes the trap limit follow the rules, unless `sent` has one at the JSON pointer.
+    fn default_trap_limit(&mut self, sent: &[u8], pointer: &str) {
+        let sent = serde_json::from_slice::<serde_json::Value>(sent).unwrap_or_default();
+        if !self.rules.is_default() && sent.pointer(pointer).is_none() {
+            self.plan.limits.traps = self.rules.default_limits().traps;
+        }
+    }
+}
+
+async fn read_request(input: &Input) -> Result<ApplyRequest, ApiError> {
+    let bytes = input.json_bytes().await?;
+    let mut request: ApplyRequest =
+        body::json_reporting("JSON body", &bytes, &mut |path| input.warn_of_field(&path))?;
+    request.default_trap_limit(&bytes, "/plan/limits/traps");
+    Ok(request)
+}
+
 pub(crate) async fn apply(input: &Input) -> ApiResult<Json<PolicyView>> {
     check_slot(input)?;
     let content_type = input.parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
@@ -85,10 +134,10 @@ pub(crate) async fn apply(input: &Input) -> ApiResult<Json<PolicyView>> {
             let detail = format!("the query parameter `{name}` does not apply to a JSON body");
             return Err(ApiError::invalid(detail, "set it as a field of the body"));
         }
-        (true, None) => resolve(input, input.json().await?).await?,
+        (true, None) => resolve(input, read_request(input).await?).await?,
         (false, _) => upload(input).await?,
     };
-    let ((name, digest), ApplyPolicy { force, allow_slow, plan, config, .. }) = chosen;
+    let ((name, digest), ApplyRequest { force, allow_slow, plan, config, rules, .. }) = chosen;
     input.audit("name", &name);
     input.audit("digest", digest.short());
 
@@ -96,8 +145,10 @@ pub(crate) async fn apply(input: &Input) -> ApiResult<Json<PolicyView>> {
         let reason = "a slow or unchecked policy can hold up the routing of all namespaces";
         return Err(input.access.outside_namespaces(reason).into());
     }
-    let slot = input.segment.clone();
-    let request = op::apply_policy(slot, name, digest, force, allow_slow, plan, config);
+
+    let mut policy = AppliedPolicy::new(name, digest, config);
+    policy.rules = rules;
+    let request = op::apply_policy(input.segment.clone(), policy, force, allow_slow, plan);
     let policy = input.write(request, input.deadline_or(APPLY_MS_DEFAULT)).await?;
     Ok(Json(policy))
 }
@@ -175,10 +226,10 @@ pub(crate) async fn canary(input: &Input) -> ApiResult<Json<CanaryReport>> {
 }
 
 /// A policy's name and component digest, and the options to apply it with.
-type Resolved = ((String, Digest), ApplyPolicy);
+type Resolved = ((String, Digest), ApplyRequest);
 
 /// Resolves a component given by reference: a stored blob or a built-in policy.
-async fn resolve(input: &Input, body: ApplyPolicy) -> Result<Resolved, ApiError> {
+async fn resolve(input: &Input, body: ApplyRequest) -> Result<Resolved, ApiError> {
     let api = &input.api;
     match (body.builtin.clone(), body.digest, body.name.clone()) {
         (Some(builtin), None, name) => {
@@ -205,13 +256,17 @@ async fn upload(input: &Input) -> Result<Resolved, ApiError> {
     let params = &input.params;
     let name = params.required("name", "pass ?name=, or send JSON as application/json")?;
     let plan = params.text("plan").map(|text| body::json("rollout plan", text.as_bytes()));
-    let options = ApplyPolicy {
+    let rules = params.text("rules").map(|text| body::json("set of rules", text.as_bytes()));
+    let mut options = ApplyRequest {
         force: params.flag("force")?.unwrap_or(false),
         allow_slow: params.flag("allow_slow")?.unwrap_or(false),
         plan: plan.transpose()?.unwrap_or_default(),
         config: params.one("config")?.unwrap_or_default(),
-        ..ApplyPolicy::default()
+        rules: rules.transpose()?.unwrap_or_default(),
+        ..ApplyRequest::default()
     };
+    options.default_trap_limit(params.text("plan").unwrap_or_default().as_bytes(), "/limits/traps");
+
     let is_agent = input.segment.starts_with(AGENT_SLOT_PREFIX);
     let limit = if is_agent { BLOB_BYTES_MAX } else { input.api.options.component_bytes_max };
     let (component, _permit) = blobs::receive(input, "the component", limit).await?;

@@ -9,6 +9,7 @@ use quorate_node::Grant;
 use quorate_sim::{Bug, Profile};
 use quorate_types::access::Role;
 use quorate_types::member::NodeRole;
+use quorate_types::policy_slot::OnError;
 use quorate_types::queue::LabelFilter;
 use quorate_types::rotation::Phase;
 use quorate_types::schedule::Overlap;
@@ -141,6 +142,7 @@ fn member(place: &str, arg: &Arg, text: &str) -> Option<String> {
         debug::<Grant>,
         debug::<Lang>,
         debug::<NodeRole>,
+        debug::<OnError>,
         debug::<Overlap>,
         debug::<Phase>,
         debug::<Profile>,

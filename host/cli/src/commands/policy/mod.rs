@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_client::{ClientError, PolicyOptions, PolicySource};
 use quorate_types::plugin::Release;
+use quorate_types::policy_rules::{PolicyRules, RollbackCriteria};
 use quorate_types::policy_slot::{PolicyKind, PolicySlotName, is_scoped};
 use quorate_types::problem::ProblemKind;
 use quorate_types::rollout::{RolloutEvent, RolloutView, Stage, Step, share_text};
@@ -154,12 +155,13 @@ impl Session<'_> {
         let slot = args.slot.name()?;
         let config = args.config.to_string();
         let terms = PolicyOptions { force, allow_slow, plan: args.rollout.plan()?, config };
+        let rules = args.rollout.criteria()?.rules;
         let source = self.source(args).await?;
         let builtin =
             if let PolicySource::Builtin(name) = &source { Some(name.clone()) } else { None };
         let before = self.find_slot(&slot).await?.map(|policy| policy.epoch);
         let progress = Progress::spinner("uploading and compiling the policy");
-        let applied = self.client.apply_policy(&slot, source, terms);
+        let applied = self.client.apply_policy_with(&slot, source, terms, rules);
         let policy = match with_hint(applied, async { notice(COMPILING) }).await {
             Ok(policy) => policy,
             // The usual advice after a conflict would lead to the cluster's slot.
@@ -183,7 +185,7 @@ impl Session<'_> {
         }
         warn_unready(&policy);
         let epoch = policy.rollout.as_ref().map_or(policy.epoch, |rollout| rollout.epoch);
-        self.follow_rollout(&slot, epoch).await
+        self.follow_rollout(&slot, epoch, rules).await
     }
 
     /// Explains an unknown built-in name if the cluster stores a plugin with that name.
@@ -248,14 +250,20 @@ impl Session<'_> {
         &self,
         (slot, before): (&str, PolicyEpoch),
         rollout: &RolloutView,
+        rules: PolicyRules,
     ) -> anyhow::Result<String> {
         let arms = self.client.canary_report(slot).await?.arms;
         let calls = |epoch| arms.iter().find(|arm| arm.epoch == epoch).map_or(0, |arm| arm.calls);
-        let limits = &rollout.plan.limits;
-        Ok(missing_text(limits.calls_missing(calls(before), calls(rollout.epoch))))
+        let criteria = RollbackCriteria::new(rollout.plan.limits, rules);
+        Ok(missing_text(criteria.calls_missing(calls(before), calls(rollout.epoch))))
     }
 
-    async fn follow_rollout(&self, slot: &str, epoch: PolicyEpoch) -> anyhow::Result<()> {
+    async fn follow_rollout(
+        &self,
+        slot: &str,
+        epoch: PolicyEpoch,
+        rules: PolicyRules,
+    ) -> anyhow::Result<()> {
         let (mut printed, mut waiting_in) = (0, None);
         loop {
             let policy = self.slot(slot).await?;
@@ -281,12 +289,13 @@ impl Session<'_> {
                 return Err(fatal(Exit::Conflict, message, command("history", slot)));
             };
             if is_overdue(&rollout) && waiting_in.replace(rollout.stage) != Some(rollout.stage) {
-                let missing = if is_compared(&rollout) {
-                    self.calls_missing((slot, policy.epoch), &rollout).await?
+                let missing = if is_compared(&rollout, rules) {
+                    self.calls_missing((slot, policy.epoch), &rollout, rules).await?
                 } else {
                     String::new()
                 };
-                let (status, promote) = (stage_text(slot, &rollout), command("promote", slot));
+                let (status, promote) =
+                    (stage_text(slot, &rollout, rules), command("promote", slot));
                 notice(&format!("note: {status}{missing}; to skip: {promote}"));
                 // The first failure may be days away. The nodes go on watching the policy.
                 if is_idle(slot, &rollout) {
@@ -314,9 +323,9 @@ fn stage_of(rollout: &RolloutView) -> Option<&Stage> {
 }
 
 /// Whether this stage compares the candidate's calls with the previous version's.
-fn is_compared(rollout: &RolloutView) -> bool {
+fn is_compared(rollout: &RolloutView, rules: PolicyRules) -> bool {
     let decides = stage_of(rollout).is_none_or(|stage| stage.share_ppm > 0);
-    decides && rollout.plan.limits.compare()
+    decides && RollbackCriteria::new(rollout.plan.limits, rules).compare()
 }
 
 /// Whether the stage should be over by now. With enough calls it ends within about a second.
@@ -330,10 +339,10 @@ fn is_overdue(rollout: &RolloutView) -> bool {
 fn is_idle(slot: &str, rollout: &RolloutView) -> bool {
     PolicyKind::of_slot(slot) == Some(PolicyKind::Failure)
         && stage_of(rollout).is_none()
-        && !is_compared(rollout)
+        && !is_compared(rollout, PolicyRules::default())
 }
 
-fn stage_text(slot: &str, rollout: &RolloutView) -> String {
+fn stage_text(slot: &str, rollout: &RolloutView, rules: PolicyRules) -> String {
     let status = match stage_of(rollout) {
         Some(stage) if stage.share_ppm == 0 => format!("{} in shadow", rollout.name),
         Some(stage) => format!("{} canary at {}", rollout.name, share_text(stage.share_ppm)),
@@ -343,7 +352,7 @@ fn stage_text(slot: &str, rollout: &RolloutView) -> String {
         status
     } else if is_idle(slot, rollout) {
         format!("{status} until its first failed attempt")
-    } else if is_compared(rollout) {
+    } else if is_compared(rollout, rules) {
         format!("{status}, waiting for enough calls to compare")
     } else {
         format!("{status}, waiting for a first call")

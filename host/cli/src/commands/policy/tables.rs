@@ -4,6 +4,7 @@ use quorate_types::Digest;
 use quorate_types::council::PolicyPin;
 use quorate_types::http::VersionStatsView;
 use quorate_types::plugin::Release;
+use quorate_types::policy_rules::PolicyRules;
 use quorate_types::policy_slot::{PolicyKind, is_scoped};
 use quorate_types::rollout::{RolloutEvent, Step};
 use quorate_types::view::PolicyView;
@@ -130,7 +131,10 @@ pub(super) fn rows(policies: &[PolicyView], versions: &Versions) -> Table {
             0 => "-".to_owned(),
             nodes => format!("{ready}/{nodes}"),
         };
-        let rollout = policy.rollout.as_ref().map(|rollout| stage_text(&policy.slot, rollout));
+        // A listing does not have the versions' rules.
+        let rules = PolicyRules::default();
+        let rollout =
+            policy.rollout.as_ref().map(|rollout| stage_text(&policy.slot, rollout, rules));
 
         let mut cells =
             vec![policy.slot.clone(), versions.label(&policy.name, policy.digest), nodes];

@@ -221,7 +221,7 @@ async fn make_change(client: &Client, desired: &Desired, change: &Change) -> any
                 PolicySource::Blob(policy.digest, policy.name.clone())
             };
             let options = desired.entries[&change.id].options.clone();
-            client.apply_policy(&slot.to_string(), source, options).await?;
+            client.apply_policy_with(&slot.to_string(), source, options, policy.rules).await?;
         }
         Definition::Quota(id, quota) => client.set_quota(id, quota).await?,
         Definition::Schedule(new) => {

@@ -526,7 +526,16 @@ impl Harness {
 fn apply_policy(slot: &str, name: &str, plan: Plan, force: bool) -> Request {
     let (slot, digest, config) = (slot.to_owned(), Digest::of(name.as_bytes()), String::new());
     let name = name.to_owned();
-    Request::ApplyPolicy { slot, name, digest, force, allow_slow: false, plan, config }
+    Request::ApplyPolicy {
+        slot,
+        name,
+        digest,
+        force,
+        allow_slow: false,
+        plan,
+        config,
+        rules: Default::default(),
+    }
 }
 
 fn worker_spec(name: &str, capabilities: &[&str]) -> AgentSpec {

@@ -244,13 +244,14 @@ impl Plugins {
         if !activation.waiting.is_empty() {
             return;
         }
-        let ApplySpec { slot, name, digest, plan, config, .. } = &activation.spec;
+        let ApplySpec { slot, name, digest, plan, config, rules, .. } = &activation.spec;
         let activate = Activate {
             slot: slot.clone(),
             name: name.clone(),
             digest: *digest,
             world: PolicyKind::of_slot(slot).map_or(WORLD_AGENT, world).to_owned(),
             config: config.clone().into(),
+            rules: *rules,
         };
         let command = if cx.supports(FEATURE_LEVEL_ROLLOUTS) {
             let origin = activation.origin.clone().map(Box::new);
@@ -279,7 +280,7 @@ impl Plugins {
 }
 
 fn validate(cx: &Ctx<'_>, spec: &ApplySpec) -> Result<(), RequestError> {
-    let ApplySpec { slot, name, digest, force, allow_slow: _, plan, config } = spec;
+    let ApplySpec { slot, name, digest, force, allow_slow: _, plan, config, rules } = spec;
     let invalid = |reason: &str| Err(RequestError::Invalid(reason.to_owned()));
     let is_agent = slot.starts_with(AGENT_SLOT_PREFIX);
     if is_agent && !config.is_empty() {
@@ -304,6 +305,7 @@ fn validate(cx: &Ctx<'_>, spec: &ApplySpec) -> Result<(), RequestError> {
         return Err(needs_upgrade("a staged rollout"));
     }
     check_plan(plan)?;
+    rules.check(slot)?;
     if !plan.stages.is_sorted_by_key(|stage| stage.share_ppm) {
         return invalid(
             "canary shares must not decrease from stage to stage; for example: --canary 5%,25%",

@@ -245,7 +245,7 @@ fn reference(slot: PolicySlot, policy: &Policy) -> PolicyRef {
         digest: policy.digest,
         epoch: policy.epoch,
         config: policy.config.to_vec(),
-        on_error: Default::default(),
+        on_error: policy.rules.on_error,
     }
 }
 
@@ -253,7 +253,7 @@ fn reference(slot: PolicySlot, policy: &Policy) -> PolicyRef {
 /// one soaks. If the limits compare the two, the previous version always keeps a control share.
 fn candidate(slot: PolicySlot, history: &SlotHistory) -> Option<SecondaryVersion> {
     let rollout = history.rollout.as_ref()?;
-    let control_ppm = if rollout.plan.limits.compare() { CONTROL_PPM } else { 0 };
+    let control_ppm = if rollout.criteria().compare() { CONTROL_PPM } else { 0 };
     // The control share is the end of the key range, so the same keys stay on the previous version.
     let new_up_to = WHOLE_PPM - control_ppm;
     let (policy, share) = match rollout.current_stage() {

@@ -253,8 +253,9 @@ impl Plugins {
             None => previous.as_ref().map(|previous| previous.epoch),
         };
         let stats = |epoch| totals.get(&epoch).cloned().unwrap_or_default();
-        let (limits, old, new) =
-            (&rollout.plan.limits, stats(old_epoch.unwrap_or_default()), stats(epoch));
+        let criteria = rollout.criteria();
+        let old = stats(old_epoch.unwrap_or_default());
+        let new = stats(epoch);
         let age = cx.ledger_time(GroupId::SYSTEM).since(rollout.since);
         let elapsed = age >= Duration::from_millis(rollout.duration_ms());
         // Only traps count against a shadow, or against a soaking version with no baseline left.
@@ -262,10 +263,10 @@ impl Plugins {
         // A version that has made no choice has not even shown that it does not trap.
         let is_tried =
             new.choices > 0 || rollout.current_stage().is_some() && !state.stages_need_a_choice();
-        let is_over = elapsed && is_tried && (!compares || has_enough_calls(limits, &old, &new));
+        let is_over = elapsed && is_tried && (!compares || has_enough_calls(&criteria, &old, &new));
         let distrust = distrust_reason(cx, rollout);
         let automatic = distrust.is_none();
-        let reason = distrust.or_else(|| rollback_reason(limits, &old, &new, is_over));
+        let reason = distrust.or_else(|| rollback_reason(&criteria, &old, &new, is_over));
         // The version may fail, or run, only on a distant member that has not reported yet.
         let is_partial = members.is_partial(cx.now.mono);
         // A forced version may run nowhere. But one that is still being fetched may run soon.

@@ -182,11 +182,11 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
         Request::Policies(consistency) => {
             Plan::deliver(ToPlugins::ListPolicies).after(consistency, layout.groups())
         }
-        Request::ApplyPolicy { slot, name, digest, force, allow_slow, plan, config } => {
+        Request::ApplyPolicy { slot, name, digest, force, allow_slow, plan, config, rules } => {
             if !config.is_empty() && !cx.supports(FEATURE_LEVEL_CAPABILITIES) {
                 return Err(needs_upgrade("a policy configuration"));
             }
-            let spec = ApplySpec { slot, name, digest, force, allow_slow, plan, config };
+            let spec = ApplySpec { slot, name, digest, force, allow_slow, plan, config, rules };
             Plan::deliver(|id| ToPlugins::Apply(id, Box::new(spec))).at(Target::SYSTEM)
         }
         Request::PreparePolicy { slot, digest, allow_slow, config } => {

@@ -16,6 +16,11 @@ pub(super) fn registry_level(change: &RegistryChange) -> u32 {
     }
 }
 
+/// The level of a command that needs `least` for a policy without rules.
+pub(super) fn policy_level(policy: &Activate, least: u32) -> u32 {
+    if policy.rules.is_default() { least } else { FEATURE_LEVEL_POLICY_RULES }
+}
+
 pub(super) fn cluster_level(command: &ClusterCommand) -> u32 {
     use AccessChange::*;
     use ClusterCommand::*;

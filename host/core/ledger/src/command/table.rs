@@ -32,8 +32,8 @@ use quorate_types::{
 
 use super::entry::{read, read_as, read_batch, read_keyed, write};
 use super::levels::{
-    adoption_level, cluster_level, deployment_level, finish_level, loss_level, registry_level,
-    schedule_level, submit_level,
+    adoption_level, cluster_level, deployment_level, finish_level, loss_level, policy_level,
+    registry_level, schedule_level, submit_level,
 };
 use super::*;
 use crate::limits::TaskLimits;
@@ -150,7 +150,7 @@ commands! {
         /// Retires an agent that left or crashed.
         RetireAgent(retire: RetireAgent) = 4, FEATURE_LEVEL_FIRST;
         /// Activates a policy, unless it is already active. Returns `Outcome::Activated`.
-        ActivatePolicy(activate: Activate) = 5, FEATURE_LEVEL_FIRST;
+        ActivatePolicy(activate: Activate) = 5, policy_level(activate, FEATURE_LEVEL_FIRST);
         /// Raises the feature level, once every member supports it.
         RaiseFeatureLevel(level: u32) = 6, FEATURE_LEVEL_FIRST;
         /// Seeds the member list from the config file. Has no effect once the list exists.
@@ -164,7 +164,7 @@ commands! {
         ReserveVoters(reservation: Reservation) = 10, FEATURE_LEVEL_RESERVATIONS;
         /// Starts a rollout. Returns `Outcome::Offered` if the plan has stages, and
         /// `Outcome::Activated` if the version is activated immediately.
-        OfferPolicy(offer: Offer) = 11, FEATURE_LEVEL_ROLLOUTS;
+        OfferPolicy(offer: Offer) = 11, policy_level(&offer.activate, FEATURE_LEVEL_ROLLOUTS);
         /// Moves a rollout to a later stage.
         AdvancePolicy(advance: Advance) = 12, FEATURE_LEVEL_ROLLOUTS;
         /// Rolls a policy version back.

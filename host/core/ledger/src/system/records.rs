@@ -10,6 +10,7 @@ use quorate_types::deployment::{DeploymentName, DeploymentSpec, NodeReport};
 use quorate_types::error::legacy;
 use quorate_types::feature_level::FEATURE_LEVEL_FAILURE_HANDLING;
 use quorate_types::plugin::Version;
+use quorate_types::policy_rules::PolicyRules;
 use quorate_types::policy_slot::{PolicyKind, is_scoped};
 use quorate_types::recovery::Loss;
 use quorate_types::routing::AgentProfile;
@@ -230,6 +231,9 @@ pub struct Policy {
     pub epoch: PolicyEpoch,
     /// The log index that activated the version.
     pub index: Index,
+    /// A balancer's rules.
+    #[serde(default, skip_serializing_if = "PolicyRules::is_default")]
+    pub rules: PolicyRules,
 }
 
 impl Policy {
@@ -249,6 +253,7 @@ impl Policy {
             config: Bytes::new(),
             epoch: PolicyEpoch(0),
             index: Index(0),
+            rules: PolicyRules::default(),
         }
     }
 }
@@ -265,7 +270,23 @@ pub(super) fn has_default(slot: &str, level: u32) -> bool {
 
 canonical!(Node { id, incarnation, name, api, boot, down });
 canonical!(Retired { at, reason });
-canonical!(Policy { slot, name, digest, world, config, epoch, index });
+
+impl Canonical for Policy {
+    fn write(&self, out: &mut HashWriter) {
+        let Self { slot, name, digest, world, config, epoch, index, rules } = self;
+        slot.write(out);
+        name.write(out);
+        digest.write(out);
+        world.write(out);
+        config.write(out);
+        epoch.write(out);
+        index.write(out);
+        // The default rules add nothing, so the digest matches that of older feature levels.
+        if !rules.is_default() {
+            Digest::of(&quorate_types::cbor::encode(rules)).write(out);
+        }
+    }
+}
 
 /// A component, and the replicas that run it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -79,8 +79,9 @@ impl Slots {
         activate: Activate,
         council: &Council,
     ) -> Result<Policy, RequestError> {
-        let Activate { slot, name, digest, world, config } = activate;
+        let Activate { slot, name, digest, world, config, rules } = activate;
         check_policy(&slot, &name, &world, &config)?;
+        rules.check(&slot)?;
         let limit = slots_max(cx.level);
         if !self.policies.contains_key(&slot) && self.policies.len() >= limit {
             return Err(RequestError::Invalid(format!("all {limit} policy slots are in use")));
@@ -89,7 +90,7 @@ impl Slots {
         self.check_scope_count(&slot)?;
 
         let epoch = PolicyEpoch(self.last_epoch(&slot).0 + 1);
-        let policy = Policy { slot, name, digest, world, config, epoch, index: cx.at.index };
+        let policy = Policy { slot, name, digest, world, config, epoch, index: cx.at.index, rules };
         council.check_pinned(&policy, cx.level)?;
         Ok(policy)
     }

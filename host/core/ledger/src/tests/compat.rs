@@ -12,6 +12,8 @@ mod workflow_values;
 use quorate_types::agent::Promote;
 use quorate_types::kv::KvRequest;
 use quorate_types::plugin::PluginOrigin;
+use quorate_types::policy_rules::PolicyRules;
+use quorate_types::policy_slot::OnError;
 use quorate_types::recovery::{Loss, NextAttempt, TaskSelector};
 use quorate_types::rotation::{RotationStep, SecretId};
 use quorate_types::service::{Erasure, PackRewrite, SessionPack, SessionPart, Span};
@@ -43,6 +45,7 @@ fn system_commands() -> Samples<SystemCommand> {
         digest: DIGEST,
         world: "quorate:balancer@0.1.0".into(),
         config: "{}".into(),
+        rules: Default::default(),
     };
     let origin = PluginOrigin { publisher: PUBLISHER, name: "fewest".into(), version: version() };
     let mut commands = variants!(SystemCommand;
@@ -71,6 +74,11 @@ fn system_commands() -> Samples<SystemCommand> {
         }),
         "offer-policy-unsigned" => OfferPolicy(Offer {
             activate: activate(), plan: plan(), origin: None,
+        }),
+        "offer-policy-rules" => OfferPolicy(Offer {
+            activate: Activate { rules: PolicyRules::new(OnError::Reject, Some(50_000)), ..activate() },
+            plan: plan(),
+            origin: None,
         }),
         "advance-policy" => AdvancePolicy(Advance {
             slot: "balancer".into(), epoch: EPOCH, stage: 1,

@@ -267,6 +267,7 @@ fn rollout_history_affects_digest() {
         config: bytes::Bytes::new(),
         epoch: PolicyEpoch(3),
         index: Index(7),
+        rules: Default::default(),
     };
     let origin = PluginOrigin {
         publisher: PublisherKey::new([1; 32]),

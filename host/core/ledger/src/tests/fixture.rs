@@ -268,6 +268,7 @@ pub(super) fn activation(name: &str) -> SystemCommand {
         digest: Digest::of(name.as_bytes()),
         world: "quorate:balancer@0.1.0".to_owned(),
         config: bytes::Bytes::new(),
+        rules: Default::default(),
     })
 }
 

@@ -94,6 +94,9 @@ impl Views {
 }
 
 fn applied(policy: &Policy) -> AppliedPolicy {
-    let Policy { name, digest, config, slot: _, world: _, epoch: _, index: _ } = policy;
-    AppliedPolicy::new(name.clone(), *digest, String::from_utf8_lossy(config).into_owned())
+    let Policy { name, digest, config, rules, slot: _, world: _, epoch: _, index: _ } = policy;
+    let config = String::from_utf8_lossy(config).into_owned();
+    let mut applied = AppliedPolicy::new(name.clone(), *digest, config);
+    applied.rules = *rules;
+    applied
 }

@@ -209,4 +209,7 @@ pub const FEATURE_LEVEL_CALL_TOKENS: u32 = 27;
 /// The level from which the value of an agent's label can be longer than that of a node's.
 pub const FEATURE_LEVEL_LONG_LABELS: u32 = 27;
 
+/// The level that adds a balancer's error mode, and rollbacks for refused calls.
+pub const FEATURE_LEVEL_POLICY_RULES: u32 = 27;
+
 pub use super::error::legacy::NEEDS_UPGRADE;

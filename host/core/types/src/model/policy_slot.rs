@@ -13,6 +13,7 @@ use crate::agent::Requirements;
 use crate::error::{RequestError, check_size};
 use crate::id::Digest;
 use crate::limits::NAMESPACE_BYTES_MAX;
+use crate::policy_rules::PolicyRules;
 
 /// The most scoped slots in a cluster. Each failure policy among them has an instance on each node.
 pub const SCOPES_MAX: usize = 128;
@@ -72,12 +73,15 @@ pub struct AppliedPolicy {
     pub digest: Digest,
     /// The configuration, which may be empty.
     pub config: String,
+    /// A balancer's rules. Absent if they are the default.
+    #[serde(default, skip_serializing_if = "PolicyRules::is_default")]
+    pub rules: PolicyRules,
 }
 
 impl AppliedPolicy {
     /// Describes a policy.
     pub const fn new(name: String, digest: Digest, config: String) -> Self {
-        Self { name, digest, config }
+        Self { name, digest, config, rules: PolicyRules::new(OnError::Fallback, None) }
     }
 }
 

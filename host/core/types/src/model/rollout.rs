@@ -21,7 +21,7 @@ pub const WHOLE_PPM: u32 = 1_000_000;
 /// Calls of the previous version needed for a baseline 99th percentile.
 pub const CALLS_FOR_TAIL: u64 = 500;
 /// Calls of the new version needed to end a stage. With fewer, none lies above the 99th percentile.
-const CALLS_TO_EVALUATE: u64 = 100;
+pub(crate) const CALLS_TO_EVALUATE: u64 = 100;
 
 /// A canary stage of a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -295,30 +295,37 @@ impl FromStr for Limits {
     /// Parses a list such as `error>0.5%,p99>+20%,traps>0`, or `none`. The default `traps`
     /// threshold applies unless the list overrides it.
     fn from_str(text: &str) -> Result<Self, ParsePlanError> {
-        let invalid =
-            |item| ParsePlanError::new(item, "a limit such as error>0.5%, p99>+20% or traps>0");
-        let mut limits = Self::default();
         if text.trim() == "none" {
             return Ok(Self::NONE);
         }
-        for item in text.split(',') {
-            let (what, threshold) = item.trim().split_once('>').ok_or_else(|| invalid(item))?;
-            match what.trim() {
-                "error" => limits.error_ppm = Some(parse_share(threshold)?),
-                "p99" => {
-                    let more =
-                        threshold.trim().strip_prefix('+').and_then(|more| more.strip_suffix('%'));
-                    let more = more.and_then(|more| more.parse().ok());
-                    limits.p99_percent = Some(more.ok_or_else(|| invalid(item))?);
-                }
-                "traps" => {
-                    let count = threshold.trim().parse();
-                    limits.traps = Some(count.map_err(|_not_a_number| invalid(item))?);
-                }
-                _unknown => return Err(invalid(item)),
-            }
-        }
+
+        let mut limits = Self::default();
+        text.split(',').try_for_each(|item| limits.set(item))?;
         Ok(limits)
+    }
+}
+
+impl Limits {
+    /// Sets one threshold from a text such as `traps>0`.
+    pub(crate) fn set(&mut self, item: &str) -> Result<(), ParsePlanError> {
+        let invalid =
+            || ParsePlanError::new(item, "a limit such as error>0.5%, p99>+20% or traps>0");
+        let (what, threshold) = item.trim().split_once('>').ok_or_else(invalid)?;
+        match what.trim() {
+            "error" => self.error_ppm = Some(parse_share(threshold)?),
+            "p99" => {
+                let more =
+                    threshold.trim().strip_prefix('+').and_then(|more| more.strip_suffix('%'));
+                let more = more.and_then(|more| more.parse().ok());
+                self.p99_percent = Some(more.ok_or_else(invalid)?);
+            }
+            "traps" => {
+                let count = threshold.trim().parse();
+                self.traps = Some(count.map_err(|_not_a_number| invalid())?);
+            }
+            _unknown => return Err(invalid()),
+        }
+        Ok(())
     }
 }
 

@@ -65,6 +65,7 @@ pub(super) async fn run(api: Api, mut rng: Rng, (slot, policies): (&str, &[&str]
             force,
             allow_slow: false,
             plan,
+            rules: Default::default(),
         };
         let Some(endpoint) = api.any(&mut rng) else { continue };
         let answer = api.request(&endpoint, "apply policy", request, TIMEOUT_MS).await;

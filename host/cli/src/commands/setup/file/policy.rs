@@ -5,15 +5,16 @@ use std::time::Duration;
 use anyhow::bail;
 use quorate_client::PolicyOptions;
 use quorate_node::preflight::{check_plan, check_policy};
-use quorate_types::policy_slot::{AppliedPolicy, PolicyKind, PolicyScope, PolicySlotName};
-use quorate_types::rollout::{Limits, Plan, parse_share};
+use quorate_types::policy_rules::PolicyRules;
+use quorate_types::policy_slot::{AppliedPolicy, OnError, PolicyKind, PolicyScope, PolicySlotName};
+use quorate_types::rollout::{Plan, parse_share, share_text};
 use serde::{Deserialize, Serialize};
 use toml::Value;
 
 use super::sources::{Sources, stem};
 use super::values::{Millis, Parsed, unless, unless_empty};
 use super::{Artifact, Place};
-use crate::args::policy::RolloutArgs;
+use crate::args::policy::{RollbackIf, RolloutArgs};
 use crate::commands::setup::Definition;
 
 #[derive(Clone, Copy, Default, Deserialize, Serialize)]
@@ -34,23 +35,39 @@ pub(super) struct PolicyEntry {
     name: Option<String>,
     config: Option<Value>,
     allow_slow: Option<bool>,
-    /// The way in which a change is made. The cluster does not keep it.
-    #[serde(default, skip_serializing)]
+    on_error: Option<OnError>,
+    /// The way in which a change is made. Of this, the cluster keeps only the `refused` limit.
+    #[serde(default, skip_serializing_if = "Rollout::is_not_kept")]
     rollout: Rollout,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
 struct Rollout {
+    #[serde(skip_serializing)]
     shadow: Option<Millis>,
+    #[serde(skip_serializing)]
     canary: Vec<String>,
+    #[serde(skip_serializing)]
     step: Option<Millis>,
+    #[serde(skip_serializing)]
     soak: Option<Millis>,
-    rollback_if: Option<Parsed<Limits>>,
+    rollback_if: Option<Parsed<RollbackIf>>,
 }
 
 impl Rollout {
-    fn plan(self) -> anyhow::Result<Plan> {
+    /// The part of a rollout that a version's rules hold.
+    fn of(rules: PolicyRules) -> anyhow::Result<Self> {
+        let limit = rules.refused_ppm.map(|ppm| format!("refused>{}", share_text(ppm)));
+        let rollback_if = limit.map(|text| text.parse().map(Parsed)).transpose()?;
+        Ok(Self { rollback_if, ..Self::default() })
+    }
+
+    const fn is_not_kept(&self) -> bool {
+        self.rollback_if.is_none()
+    }
+
+    fn resolve(self, on_error: OnError) -> anyhow::Result<(Plan, PolicyRules)> {
         let duration = |Millis(millis)| Duration::from_millis(millis);
         let default = Plan::default();
         let flags = RolloutArgs {
@@ -58,12 +75,13 @@ impl Rollout {
             canary: self.canary.iter().map(|it| parse_share(it)).collect::<Result<_, _>>()?,
             step: self.step.map(duration),
             soak: duration(self.soak.unwrap_or(Millis(default.soak_ms))),
-            rollback_if: self.rollback_if.map_or(default.limits, |limits| limits.0),
+            rollback_if: self.rollback_if.map(|limits| limits.0),
+            on_error,
         };
 
         let plan = flags.plan()?;
         check_plan(&plan)?;
-        Ok(plan)
+        Ok((plan, flags.criteria()?.rules))
     }
 }
 
@@ -90,13 +108,18 @@ impl PolicyEntry {
         let name = self.name.unwrap_or(default_name);
         check_policy(&slot.to_string(), &name, kind.name(), config.as_bytes())?;
 
+        let (plan, rules) = self.rollout.resolve(self.on_error.unwrap_or_default())?;
+        rules.check(&slot.to_string())?;
+
         let options = PolicyOptions {
             force: false,
             allow_slow: self.allow_slow.unwrap_or(false),
-            plan: self.rollout.plan()?,
+            plan,
             config: config.clone(),
         };
-        Ok((Definition::Policy(slot, AppliedPolicy::new(name, digest, config)), options))
+        let mut policy = AppliedPolicy::new(name, digest, config);
+        policy.rules = rules;
+        Ok((Definition::Policy(slot, policy), options))
     }
 
     pub(super) fn of(
@@ -118,7 +141,8 @@ impl PolicyEntry {
             plugin,
             config: unless_empty(policy.config).map(Value::String),
             allow_slow: unless_empty(is_slow),
-            rollout: Rollout::default(),
+            on_error: unless_empty(policy.rules.on_error),
+            rollout: Rollout::of(policy.rules)?,
         })
     }
 }

@@ -71,6 +71,12 @@ impl Serialize for Size {
 /// A value with the spelling of its flag.
 pub(super) struct Parsed<T>(pub(super) T);
 
+impl<T: Display> Serialize for Parsed<T> {
+    fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
+        output.collect_str(&self.0)
+    }
+}
+
 impl<'de, T: FromStr<Err: Display>> Deserialize<'de> for Parsed<T> {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         String::deserialize(input)?.parse().map(Self).map_err(D::Error::custom)

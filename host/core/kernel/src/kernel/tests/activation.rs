@@ -16,6 +16,7 @@ pub(super) fn activate(name: &str) -> SystemCommand {
         digest: Digest::of(name.as_bytes()),
         world: "quorate:balancer/policy@0.1.0".to_owned(),
         config: Bytes::new(),
+        rules: Default::default(),
     })
 }
 

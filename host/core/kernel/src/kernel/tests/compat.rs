@@ -53,7 +53,8 @@ use crate::frame::{
 };
 use quorate_types::deployment::{DeploymentRequest, Replicas};
 use quorate_types::passthrough::{Passthrough, RequestHead, ResponseHead};
-use quorate_types::policy_slot::{AppliedPolicy, SlotPolicies, SlotRequest};
+use quorate_types::policy_rules::PolicyRules;
+use quorate_types::policy_slot::{AppliedPolicy, OnError, SlotPolicies, SlotRequest};
 use quorate_types::queue::{Listing, QueueInfo, QueueInfoPage, QueueRequest, TaskQuery};
 use quorate_types::quota::QuotaRequest;
 use quorate_types::rotation::{Phase, RotationStep, SecretId};
@@ -467,6 +468,17 @@ fn requests() -> Samples<Request> {
             allow_slow: false,
             plan: plan(),
             config: "{}".into(),
+            rules: PolicyRules::default(),
+        },
+        "apply-policy-rules" => ApplyPolicy {
+            slot: slot(),
+            name: "fewest".into(),
+            digest: DIGEST,
+            force: false,
+            allow_slow: false,
+            plan: plan(),
+            config: String::new(),
+            rules: PolicyRules::new(OnError::Reject, Some(50_000)),
         },
         "promote-policy" => ControlRollout { slot: slot(), epoch: EPOCH, action: RolloutAction::Promote },
         "keep-policy" => ControlRollout { slot: slot(), epoch: EPOCH, action: RolloutAction::Keep },

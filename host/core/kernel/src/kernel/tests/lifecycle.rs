@@ -24,6 +24,7 @@ fn activate_in(slot: &str, name: &str) -> SystemCommand {
         digest: version(name),
         world: "quorate:agent/agent@0.1.0".to_owned(),
         config: Bytes::new(),
+        rules: Default::default(),
     })
 }
 

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use quorate_types::plugin::PluginOrigin;
+use quorate_types::policy_rules::RollbackCriteria;
 use quorate_types::rollout::{Limits, Plan, RolloutEvent, Stage, Step, share_text};
 use quorate_types::{EventKind, GroupId, PolicyEpoch, Time};
 
@@ -35,6 +36,11 @@ impl Rollout {
     /// The current shadow or canary stage. `None` once the version is active.
     pub fn current_stage(&self) -> Option<&Stage> {
         usize::try_from(self.stage).ok().and_then(|stage| self.plan.stages.get(stage))
+    }
+
+    /// The conditions on which the version is rolled back.
+    pub const fn criteria(&self) -> RollbackCriteria {
+        RollbackCriteria::new(self.plan.limits, self.policy.rules)
     }
 
     /// The duration of the current stage or soak period, in milliseconds.

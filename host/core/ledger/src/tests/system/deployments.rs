@@ -320,7 +320,7 @@ fn apply_and_rollback_change_the_component_of_deployments() {
     let apply = |version| {
         let (slot, name) = ("agent:crier".to_owned(), "crier".to_owned());
         let (digest, world, config) = (digest(version), "agent".to_owned(), Default::default());
-        let activate = Activate { slot, name, digest, world, config };
+        let activate = Activate { slot, name, digest, world, config, rules: Default::default() };
         let plan = Plan { soak_ms: 0, ..Plan::default() };
         SystemCommand::OfferPolicy(Offer { activate, plan, origin: None })
     };

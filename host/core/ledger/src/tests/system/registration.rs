@@ -216,6 +216,7 @@ fn slot_count_is_limited() {
             digest: Digest::default(),
             world: "quorate:balancer@0.1.0".to_owned(),
             config: bytes::Bytes::new(),
+            rules: Default::default(),
         })
     };
     let mut taken = 0;

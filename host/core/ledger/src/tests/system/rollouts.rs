@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use quorate_types::feature_level::FEATURE_LEVEL_POLICY_RULES;
+use quorate_types::policy_rules::PolicyRules;
+use quorate_types::policy_slot::OnError;
 use quorate_types::rollout::{Limits, Plan, RolloutEvent, Stage};
 use quorate_types::{Digest, EventKind, Faults, PolicyEpoch, RequestError};
 
@@ -57,6 +60,30 @@ impl World {
         let steps = self.history().steps.iter();
         steps.map(|step| (step.turn, step.epoch.0, step.note.clone())).collect()
     }
+}
+
+fn offer_with(name: &str, rules: PolicyRules) -> SystemCommand {
+    let SystemCommand::OfferPolicy(mut new) = offer(name, &[]) else { unreachable!("an offer") };
+    new.activate.rules = rules;
+    new.plan.soak_ms = 0;
+    SystemCommand::OfferPolicy(new)
+}
+
+#[test]
+fn rules_are_part_of_a_version_and_return_with_a_rollback() {
+    let mut world = world();
+    let rejecting = PolicyRules::new(OnError::Reject, Some(50_000));
+    let entry = crate::Command::from(offer_with("model", rejecting)).encode(world.now);
+    let early = world.ledger.clone().apply(quorate_types::Index(100), &entry);
+    assert!(matches!(early, Err(crate::ApplyError::Early { .. })), "{early:?}");
+
+    world.outcome(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_POLICY_RULES));
+    assert_eq!(world.epoch_of(offer_with("model", rejecting)), PolicyEpoch(1));
+    assert_eq!(world.epoch_of(offer_with("model", rejecting)), PolicyEpoch(1));
+    assert_eq!(world.epoch_of(offer_with("model", PolicyRules::default())), PolicyEpoch(2));
+
+    world.outcome(revert(2, false));
+    assert_eq!(world.ledger.policy(SLOT_BALANCER).map(|policy| policy.rules), Some(rejecting));
 }
 
 #[test]

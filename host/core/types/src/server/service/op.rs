@@ -23,6 +23,7 @@ use crate::idempotency::Idempotency;
 use crate::kv::{KvRead, KvReadResult, KvRequest, KvResponse, LeaseId};
 use crate::member::{MemberDetail, NodeRequest};
 use crate::plugin::PluginRegistry;
+use crate::policy_slot::AppliedPolicy;
 use crate::policy_slot::SlotRequest;
 use crate::progress::Progress;
 use crate::query::{Consistency, TaskFilter};
@@ -258,8 +259,10 @@ table! {
 
     // Policies and plugins.
     policies(read: Consistency) -> Vec<PolicyView> = Request::Policies(read), Reply::Policies(it) => it;
-    apply_policy(slot: String, name: String, digest: Digest, force: bool, allow_slow: bool, plan: Plan, config: String) -> PolicyView =
-        Request::ApplyPolicy { slot, name, digest, force, allow_slow, plan, config }, Reply::Applied(it) => *it;
+    apply_policy(slot: String, policy: AppliedPolicy, force: bool, allow_slow: bool, plan: Plan) -> PolicyView =
+        Request::ApplyPolicy {
+            slot, name: policy.name, digest: policy.digest, force, allow_slow, plan, config: policy.config, rules: policy.rules,
+        }, Reply::Applied(it) => *it;
     decisions(slot: String, limit: u32) -> Vec<DetailedDecision> =
         Request::Slot(SlotRequest::Decisions(slot, limit)), Reply::DetailedDecisions(it) => it;
     failure_decisions(slot: String, limit: u32) -> Vec<FailureDecision> =

@@ -20,6 +20,7 @@ use crate::idempotency::Idempotency;
 use crate::kv::{KvRead, KvReadResult, KvRequest, KvResponse, LeaseId};
 use crate::member::{MemberDetail, NewVoters, NodeRequest};
 use crate::plugin::{AuditEntry, PluginRegistry, RegistryChange};
+use crate::policy_rules::PolicyRules;
 use crate::progress::Progress;
 use crate::query::{AgentFilter, Consistency, TaskFilter};
 use crate::recovery::{TaskExplanation, TaskSelector, TasksChanged};
@@ -157,6 +158,9 @@ pub enum Request {
         /// The policy's configuration: JSON, or empty for none.
         #[serde(default)]
         config: String,
+        /// A balancer's rules.
+        #[serde(default, skip_serializing_if = "PolicyRules::is_default")]
+        rules: PolicyRules,
     },
     /// Promotes, keeps or rolls back a policy version.
     #[serde(rename = "SteerPolicy")]

@@ -11,7 +11,8 @@ use crate::feature_level::{
     FEATURE_LEVEL_BACKUPS as BACKUPS, FEATURE_LEVEL_CALL_TOKENS as CALL_TOKENS,
     FEATURE_LEVEL_FAILURE_HANDLING as FAILURES, FEATURE_LEVEL_IDEMPOTENCY as IDEMPOTENCY,
     FEATURE_LEVEL_LONG_LABELS as LONG_LABELS, FEATURE_LEVEL_PAUSES as PAUSES,
-    FEATURE_LEVEL_QUEUES as QUEUES, FEATURE_LEVEL_QUOTAS as QUOTAS, FEATURE_LEVEL_REPLAY as REPLAY,
+    FEATURE_LEVEL_POLICY_RULES as POLICY_RULES, FEATURE_LEVEL_QUEUES as QUEUES,
+    FEATURE_LEVEL_QUOTAS as QUOTAS, FEATURE_LEVEL_REPLAY as REPLAY,
     FEATURE_LEVEL_RESTRICTIONS as RESTRICTIONS, FEATURE_LEVEL_ROTATION as ROTATION,
     FEATURE_LEVEL_ROUTING as ROUTING, FEATURE_LEVEL_SECRETS as SECRETS,
     FEATURE_LEVEL_SESSION_PACKS as SESSION_PACKS, FEATURE_LEVEL_SESSIONS as SESSIONS,
@@ -317,6 +318,8 @@ impl Request {
             Self::Slot(SlotRequest::CanaryStats(_)) => op("a scoped policy", ROUTING, VIEWER, UNAUDITED, Other),
             Self::Slot(SlotRequest::Stats(_)) => op("a scoped policy", ROUTING, NODE, UNAUDITED, Other),
             Self::Slot(SlotRequest::Remove(_)) => op("a scoped policy", ROUTING, OPERATOR, AUDITED, Command),
+            Self::ApplyPolicy { rules, .. } if !rules.is_default() =>
+                op("rejecting on error, or a limit on refused calls", POLICY_RULES, OPERATOR, AUDITED, Other),
             Self::ApplyPolicy { slot, .. } if is_scoped(slot) =>
                 op("a scoped policy", ROUTING, OPERATOR, AUDITED, Other),
             Self::ApplyPolicy { .. } | Self::ControlRollout { .. } =>
