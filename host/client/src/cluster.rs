@@ -70,6 +70,8 @@ pub struct PolicyOptions {
 struct ApplyBody {
     #[serde(flatten)]
     released: ApplyPolicy,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    plugin: Option<String>,
     #[serde(skip_serializing_if = "PolicyRules::is_default")]
     rules: PolicyRules,
 }
@@ -200,7 +202,7 @@ impl Client {
             let plan = plan.clone();
             let config = config.clone();
             let released = ApplyPolicy { builtin, digest, name, force, allow_slow, plan, config };
-            ApplyBody { released, rules }
+            ApplyBody { released, plugin: None, rules }
         };
 
         let request = apply_request(slot);
@@ -225,6 +227,25 @@ impl Client {
             }
         };
         self.send(request).await
+    }
+
+    /// Like [`Self::apply_policy_with`], for the plugin `NAME@VERSION` in the registry. The node looks
+    /// it up, so this works with a token that is limited to namespaces and cannot list plugins.
+    pub async fn apply_stored_policy(
+        &self,
+        slot: &str,
+        plugin: &str,
+        name: Option<&str>,
+        options: impl Into<PolicyOptions>,
+        rules: PolicyRules,
+    ) -> Result<PolicyView, ClientError> {
+        let PolicyOptions { force, allow_slow, plan, config } = options.into();
+        let name = name.map(str::to_owned);
+        let released =
+            ApplyPolicy { name, force, allow_slow, plan, config, ..ApplyPolicy::default() };
+
+        let body = ApplyBody { released, plugin: Some(plugin.to_owned()), rules };
+        self.send(apply_request(slot).json(&body)?).await
     }
 
     /// Promotes, keeps or rolls back the policy version with this epoch. Idempotent.

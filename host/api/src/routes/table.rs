@@ -340,7 +340,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Get "/v1/policies/{slot}", VIEWER, Cluster, policies::one(),
         "get a slot's policies with their configurations").params(&[CONSISTENCY]).shared(),
     route!(Post "/v1/policies/{slot}", OPERATOR, Cluster, policies::apply(),
-        "apply {builtin} or {digest, name}, by {plan}; or the body as a component, by the query")
+        "apply {builtin}, {plugin} or {digest, name}, by {plan}; or the body as a component, by the query")
         .params(&[POLICY_NAME, FORCE, ALLOW_SLOW, PLAN, RULES, CONFIG.payload()])
         .parses::<policies::ApplyRequest>().bytes().shared(),
     route!(Delete "/v1/policies/{slot}", OPERATOR, Cluster, policies::remove(),

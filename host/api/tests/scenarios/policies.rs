@@ -84,6 +84,32 @@ async fn rejecting_policy_has_no_trap_limit_unless_one_is_sent() {
 }
 
 #[tokio::test]
+async fn limited_token_applies_a_stored_plugin_without_listing_the_others() {
+    let server = server().await;
+    let stored = server.send("PUT /v1/blobs", &[], "component").await;
+    assert!(stored.status().is_success());
+    let digest = Digest::of(b"component").to_string();
+    let release = |name: &str| json!({ "name": name, "version": "1.0.0", "publisher": "07".repeat(32), "digest": digest, "size": 9 });
+    let registry = json!({ "publishers": [], "releases": [release("mine"), release("theirs")] });
+    server.toy.inside().registry = Some(serde_json::from_value(registry).expect("a registry"));
+
+    let token = json!({ "name": "ops", "role": "operator", "namespaces": ["shop"] });
+    let token = body_of(server.post("/v1/tokens", &token).await, 201).await;
+    let token = token["token"].as_str().expect("a secret");
+    let apply = async |plugin: &str| {
+        let line = "POST /v1/policies/balancer%2Fnamespace=shop";
+        let body = json!({ "plugin": plugin }).to_string();
+        server.send_as(token, line, &[("content-type", "application/json")], &body).await
+    };
+
+    let applied = body_of(apply("mine@1.0.0").await, 200).await;
+    assert_eq!((&applied["name"], &applied["digest"]), (&json!("mine"), &json!(digest)));
+    let error = problem(apply("their@1.0.0").await, ProblemKind::NotFound).await;
+    assert!(!format!("{error:?}").contains("theirs"), "{error:?}");
+    assert_eq!(server.send_as(token, "GET /v1/plugins", &[], "").await.status(), 403);
+}
+
+#[tokio::test]
 async fn unknown_or_ambiguous_policy_is_rejected() {
     let server = server().await;
     let apply = async |body: serde_json::Value| server.post("/v1/policies/balancer", &body).await;

@@ -7,7 +7,7 @@ use quorate_types::http::{
     CanaryReport, DEADLINE_MS_MAX, DetailedDecisions, Policies, VersionStatsView,
 };
 use quorate_types::limits::BLOB_BYTES_MAX;
-use quorate_types::plugin::AGENT_SLOT_PREFIX;
+use quorate_types::plugin::{AGENT_SLOT_PREFIX, Release};
 use quorate_types::policy_rules::PolicyRules;
 use quorate_types::policy_slot::{
     AppliedPolicy, PolicyKind, PolicySlotName, SlotPolicies, SlotRequest, is_scoped,
@@ -90,6 +90,9 @@ pub(crate) struct ApplyRequest {
     /// A component that the cluster holds as a blob.
     #[serde(skip_serializing_if = "Option::is_none")]
     digest: Option<Digest>,
+    /// A plugin in the registry, as `NAME@VERSION`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    plugin: Option<String>,
     /// The policy's display name. A built-in policy has its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     name: Option<String>,
@@ -228,8 +231,17 @@ pub(crate) async fn canary(input: &Input) -> ApiResult<Json<CanaryReport>> {
 /// A policy's name and component digest, and the options to apply it with.
 type Resolved = ((String, Digest), ApplyRequest);
 
-/// Resolves a component given by reference: a stored blob or a built-in policy.
+/// Resolves a component given by reference: a plugin, a stored blob or a built-in policy.
 async fn resolve(input: &Input, body: ApplyRequest) -> Result<Resolved, ApiError> {
+    if let Some(plugin) = &body.plugin {
+        if body.builtin.is_some() || body.digest.is_some() {
+            let detail = "the request must identify exactly one policy";
+            return Err(ApiError::invalid(detail, "send `plugin` without `builtin` and `digest`"));
+        }
+        let release = find_release(input, plugin).await?;
+        return Ok(((body.name.clone().unwrap_or(release.name), release.digest), body));
+    }
+
     let api = &input.api;
     match (body.builtin.clone(), body.digest, body.name.clone()) {
         (Some(builtin), None, name) => {
@@ -250,6 +262,17 @@ async fn resolve(input: &Input, body: ApplyRequest) -> Result<Resolved, ApiError
              or the component as the body (not as application/json) with ?name=",
         )),
     }
+}
+
+/// Looks up `NAME@VERSION`. The caller may not be allowed to list plugins, so the error names no other.
+async fn find_release(input: &Input, plugin: &str) -> Result<Release, ApiError> {
+    let releases = input.request(op::plugin_registry(Consistency::Linearizable)).await?.releases;
+    let is_named = |release: &Release| format!("{}@{}", release.name, release.version) == plugin;
+    releases.into_iter().find(is_named).ok_or_else(|| {
+        let detail = format!("{plugin} is not in the cluster");
+        let next = "check the name and the version, or store it with `quorate plugin push`";
+        Problem::new(ProblemKind::NotFound, detail, next).into()
+    })
 }
 
 async fn upload(input: &Input) -> Result<Resolved, ApiError> {

@@ -8,6 +8,7 @@ use quorate_ledger::{Command, Ledger, Outcome, ShardCommand};
 use quorate_signing::secret_cipher::SecretCipher;
 use quorate_types::access::{AccessChange, NewToken, TokenInfo};
 use quorate_types::agent::{AgentDetail, AgentStatus};
+use quorate_types::plugin::PluginRegistry;
 use quorate_types::policy_slot::SlotRequest;
 use quorate_types::progress::Progress;
 use quorate_types::recovery::{TaskExplanation, TaskSelector, TasksChanged};
@@ -60,6 +61,8 @@ pub(crate) struct FakeState {
     pub(crate) blobs: BTreeMap<Digest, Bytes>,
     pub(crate) ledger: Ledger,
     pub(crate) api_tokens: BTreeMap<Digest, TokenInfo>,
+    /// The plugin registry, for the tests that need one.
+    pub(crate) registry: Option<PluginRegistry>,
     pub(crate) call_tokens: BTreeMap<Digest, Arc<BTreeSet<String>>>,
     /// The workflow of every task. Without one, the node is too old for workflows.
     pub(crate) workflow: Option<(WorkflowFields, JournalPage)>,
@@ -91,6 +94,7 @@ impl Default for FakeState {
             ledger: Ledger::new(&Faults::none()),
             api_tokens: BTreeMap::new(),
             call_tokens: BTreeMap::new(),
+            registry: None,
             workflow: None,
             policies: BTreeMap::new(),
             keys: BTreeMap::new(),
@@ -236,6 +240,9 @@ impl FakeState {
             }
             Request::Slot(SlotRequest::Decisions(slot, _)) if slot.starts_with("failure") => {
                 Ok(Reply::FailureDecisions(Vec::new()))
+            }
+            Request::Registry(_) if self.registry.is_some() => {
+                Ok(Reply::Registry(self.registry.clone().unwrap_or_default()))
             }
             Request::AgentRouting(_) => Ok(Reply::AgentRouting(Default::default())),
             Request::Workflow(request) if self.workflow.is_some() => Ok(self.workflow(request)),

@@ -158,10 +158,16 @@ impl Session<'_> {
         let rules = args.rollout.criteria()?.rules;
         let source = self.source(args).await?;
         let builtin =
-            if let PolicySource::Builtin(name) = &source { Some(name.clone()) } else { None };
+            if let Some(PolicySource::Builtin(name)) = &source { Some(name.clone()) } else { None };
         let before = self.find_slot(&slot).await?.map(|policy| policy.epoch);
         let progress = Progress::spinner("uploading and compiling the policy");
-        let applied = self.client.apply_policy_with(&slot, source, terms, rules);
+        let applied = async {
+            if let Some(source) = source {
+                return self.client.apply_policy_with(&slot, source, terms, rules).await;
+            }
+            let plugin = args.policy.as_deref().unwrap_or_default();
+            self.client.apply_stored_policy(&slot, plugin, args.name.as_deref(), terms, rules).await
+        };
         let policy = match with_hint(applied, async { notice(COMPILING) }).await {
             Ok(policy) => policy,
             // The usual advice after a conflict would lead to the cluster's slot.
@@ -215,11 +221,18 @@ impl Session<'_> {
         self.output.item(policy, |policy| rows(std::slice::from_ref(policy), &versions))
     }
 
-    async fn source(&self, args: &ApplyArgs) -> anyhow::Result<PolicySource> {
+    /// Returns `None` for a stored plugin that the node must look up, because this token may not.
+    async fn source(&self, args: &ApplyArgs) -> anyhow::Result<Option<PolicySource>> {
         if let (Some(digest), Some(name)) = (args.digest, &args.name) {
-            return Ok(PolicySource::Blob(digest, name.to_string()));
+            return Ok(Some(PolicySource::Blob(digest, name.to_string())));
         }
-        self.source_of(args.policy.as_deref().unwrap_or_default(), args.name.as_deref()).await
+
+        let policy = args.policy.as_deref().unwrap_or_default();
+        let is_denied = |error: &ClientError| error.code() == Some(ErrorCode::PermissionDenied);
+        match self.source_of(policy, args.name.as_deref()).await {
+            Err(error) if error.downcast_ref().is_some_and(is_denied) => Ok(None),
+            found => found.map(Some),
+        }
     }
 
     /// Resolves `NAME@VERSION` to a stored plugin, and anything else as [`source`] does.
