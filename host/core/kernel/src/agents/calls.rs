@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_dispatch::negligible_wait;
 use quorate_types::limits::CALL_BYTES_MAX;
+use quorate_types::passthrough::ResponseHead;
 use quorate_types::view::CallSpec;
 use quorate_types::{AgentId, CallId, Incarnation, NodeId, Time};
 
@@ -141,6 +142,29 @@ impl Budget {
 
     fn nearly_all(self) -> Duration {
         self.total - negligible_wait(self.total)
+    }
+}
+
+/// What the status of a response says about its agent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum StatusClass {
+    /// A status below 400, or a call that has no status.
+    #[default]
+    Success,
+    /// A 4xx is not measured. A server that rejects requests at once would otherwise look fast.
+    ClientError,
+    ServerError,
+}
+
+impl StatusClass {
+    pub(super) const fn of(head: &ResponseHead) -> Self {
+        if head.is_server_error() {
+            Self::ServerError
+        } else if head.status >= 400 {
+            Self::ClientError
+        } else {
+            Self::Success
+        }
     }
 }
 

@@ -28,7 +28,9 @@ pub(crate) use self::one_way::{Backlog, OneWay};
 use self::output::ResponseFlow;
 use self::timeouts::has_other_agents;
 use super::liveness::Liveness;
-use crate::agents::calls::{Budget, CallAttempt, CallKey, QUEUED_PER_SLOT, RunTime, Source};
+use crate::agents::calls::{
+    Budget, CallAttempt, CallKey, QUEUED_PER_SLOT, RunTime, Source, StatusClass,
+};
 use crate::cluster::Cluster;
 use crate::context::Ctx;
 use crate::frame::{CallUpdate, Pull};
@@ -188,7 +190,7 @@ impl WorkerCalls {
             return;
         };
         flow.end(cx);
-        if update.is_none() && taken_by.is_some() {
+        if update.is_none() && taken_by.is_some() && flow.status != StatusClass::ClientError {
             let now = cx.now.mono;
             self.inbox(now, worker).call_time.record_unfinished(now.since(taken_at));
         }

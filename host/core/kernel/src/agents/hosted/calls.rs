@@ -15,7 +15,7 @@ use quorate_types::{Incarnation, NodeId, Payload, Time};
 
 use super::supervision::CrashCause;
 use super::{HostedAgents, role_of};
-use crate::agents::calls::{Budget, CallAttempt, CallKey, QUEUED_PER_SLOT, Source};
+use crate::agents::calls::{Budget, CallAttempt, CallKey, QUEUED_PER_SLOT, Source, StatusClass};
 use crate::agents::redelivery_delay;
 use crate::context::Ctx;
 use crate::frame::CallUpdate;
@@ -38,8 +38,7 @@ struct HostedCall {
     first_part_at: Option<Time>,
     /// Whether the head of an HTTP response was sent.
     has_head: bool,
-    /// Whether its status counts as a failure of the agent.
-    is_server_error: bool,
+    status: StatusClass,
 }
 
 impl HostedCall {
@@ -81,7 +80,7 @@ impl HostedCalls {
     pub(super) fn send_head(&mut self, cx: &mut Ctx<'_>, work: WorkId, head: ResponseHead) {
         let Some(call) = self.table.get_mut(&work) else { return };
         call.has_head = true;
-        call.is_server_error = head.is_server_error();
+        call.status = StatusClass::of(&head);
         call.key.send(cx, CallUpdate::Head(Box::new(head)));
     }
 
@@ -176,7 +175,7 @@ impl HostedAgents {
             sent_bytes: 0,
             first_part_at: None,
             has_head: false,
-            is_server_error: false,
+            status: StatusClass::default(),
         };
         self.calls.table.insert(work, Box::new(call));
         self.calls.by_key.insert(key, work);
@@ -218,6 +217,7 @@ impl HostedAgents {
 
     fn cancel_call_work(&mut self, cx: &mut Ctx<'_>, work: WorkId) {
         if let Some(call) = self.remove_call(work)
+            && call.status != StatusClass::ClientError
             && let Some((at, time)) = call.started_at.zip(self.table.call_time(call.order.agent))
         {
             time.record_unfinished(cx.now.mono.since(at));
@@ -268,11 +268,15 @@ impl HostedAgents {
         let now = cx.now.mono;
         let Some(call) = self.remove_call(work) else { return };
         let latency = call.first_part_at.unwrap_or(now).since(call.received_at);
-        let HostedCall { key, order, started_at, sent_bytes, is_server_error, .. } = *call;
-        if let Some((at, time)) = started_at.zip(self.table.call_time(order.agent)) {
-            time.record(now.since(at));
+        let HostedCall { key, order, started_at, sent_bytes, status, .. } = *call;
+        if status != StatusClass::ClientError {
+            if let Some((at, time)) = started_at.zip(self.table.call_time(order.agent)) {
+                time.record(now.since(at));
+            }
+            let is_ok = result.is_ok() && status == StatusClass::Success;
+            self.table.record(order.agent, latency, is_ok);
         }
-        self.table.record(order.agent, latency, result.is_ok() && !is_server_error);
+
         self.supervise(cx, order.agent, CrashCause::Call(order.trace), &result);
         let last = match result {
             Ok(Payload::Inline(rest)) => return key.send_reply(cx, sent_bytes, rest),

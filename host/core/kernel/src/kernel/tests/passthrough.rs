@@ -131,3 +131,27 @@ fn request_ends_early_if_its_only_worker_has_died_or_lost_it() {
         assert_eq!(matches!(error, RequestError::Unavailable(_)), !was_taken, "{error:?}");
     }
 }
+
+fn load_of(env: &mut Harness, agent: AgentId) -> LoadSample {
+    env.advance(Duration::from_millis(300));
+    env.ask(op::agent(agent, Consistency::Stale)).agent.reading.expect("a load sample")
+}
+
+#[test]
+fn client_error_leaves_a_workers_load_sample_unchanged() {
+    let mut env = Harness::at_level(FEATURE_LEVEL_ROUTING, &[]);
+    let worker = register(&mut env, "server", true);
+    let mut load_after = |status, took| {
+        start(&mut env, false);
+        let call = take(&mut env, worker).expect("a request");
+        env.advance(took);
+        respond(&mut env, call, status, 0..4);
+        load_of(&mut env, worker.0)
+    };
+
+    let measured = load_after(500, SECOND);
+    assert!(measured.latency_us >= 1_000_000 && measured.success_ppm < 1_000_000, "{measured:?}");
+    for status in [404, 429] {
+        assert_eq!(load_after(status, Duration::ZERO), measured, "{status}");
+    }
+}

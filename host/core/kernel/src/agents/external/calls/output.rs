@@ -10,7 +10,7 @@ use quorate_types::worker::{EXCHANGE_ITEMS_MAX, OutputPart, WorkerCallId};
 use quorate_types::{Reply, RequestError, Time};
 
 use super::{Call, Worker, WorkerCalls};
-use crate::agents::calls::CallKey;
+use crate::agents::calls::{CallKey, StatusClass};
 use crate::context::Ctx;
 use crate::frame::{CallUpdate, Pull};
 use crate::message::PendingId;
@@ -19,7 +19,7 @@ use crate::message::PendingId;
 #[derive(Debug, Default)]
 pub(super) struct ResponseFlow {
     pub(super) has_head: bool,
-    pub(super) is_server_error: bool,
+    pub(super) status: StatusClass,
     pub(super) first_byte_at: Option<Time>,
     /// The time since which the worker's polls have not listed the request as running.
     pub(super) unlisted_since: Option<Time>,
@@ -69,7 +69,7 @@ impl Call {
     fn send_head(&mut self, cx: &mut Ctx<'_>, head: impl FnOnce() -> ResponseHead) {
         if self.spec.http.is_some() && !std::mem::replace(&mut self.flow.has_head, true) {
             let head = Box::new(head());
-            self.flow.is_server_error = head.is_server_error();
+            self.flow.status = StatusClass::of(&head);
             self.key.send(cx, CallUpdate::Head(head));
         }
     }

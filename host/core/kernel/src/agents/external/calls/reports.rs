@@ -11,6 +11,7 @@ use quorate_types::worker::WorkerCallId;
 use quorate_types::{Payload, Reply, RequestError};
 
 use super::{Call, Liveness, ResponseFlow, Worker, WorkerCalls, has_ended, is_one_way};
+use crate::agents::calls::StatusClass;
 use crate::agents::redelivery_delay;
 use crate::context::{Ctx, INTERNAL_TIMEOUT};
 use crate::frame::{CallUpdate, Operation};
@@ -55,12 +56,15 @@ impl WorkerCalls {
 
         // A long stream does not make its worker slow.
         let answered_at = call.flow.first_byte_at.unwrap_or(cx.now.mono);
-        let is_ok = result.is_ok() && !call.flow.is_server_error;
+        let is_ok = result.is_ok() && call.flow.status == StatusClass::Success;
         let inbox = self.inbox(cx.now.mono, call.worker);
-        inbox.record(answered_at.since(call.received_at), is_ok);
-        inbox.call_time.record(cx.now.mono.since(call.taken_at));
+        if call.flow.status != StatusClass::ClientError {
+            inbox.record(answered_at.since(call.received_at), is_ok);
+            inbox.call_time.record(cx.now.mono.since(call.taken_at));
+        }
         inbox.active_at = cx.now.mono;
         inbox.replied.insert(id.nonce);
+
         let last = match result {
             Ok(rest) => {
                 call.send_chunk(cx, rest);
