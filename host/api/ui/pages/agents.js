@@ -29,12 +29,15 @@ import {
 
 /** The agents that one page of a search examines, which is the most that the node returns. */
 const SCAN_MAX = 1000;
-const STATUSES = ["up", "suspect", "down", "ejected", "standby"];
+const STATUSES = ["up", "paused", "suspect", "down", "ejected", "standby"];
 /** The age at which policies see an agent's metrics as stale. */
 const METRICS_TTL_MS = 10_000;
 
 /** Significant digits, so that a small value is not rounded to zero. */
 const metricFormat = new Intl.NumberFormat("en", { maximumSignificantDigits: 12 });
+
+/** An agent that is alive but asks for no work is not shown as `up`. */
+const statusOf = ({ status, paused }) => (status === "up" && paused ? "paused" : status);
 
 const kind = ({ spec }) => (spec.hosted ? "hosted" : "external");
 
@@ -71,7 +74,7 @@ async function search({ namespace, params: { capability, cursor, name = "", stat
   });
   const found = page.agents.filter(
     (agent) =>
-      (!status || agent.status === status) &&
+      (!status || statusOf(agent) === status) &&
       agent.spec.name.toLowerCase().includes(name.trim().toLowerCase()),
   );
   const agents = found.slice(0, PAGE_SIZE);
@@ -108,7 +111,7 @@ async function list(route) {
             (agent) =>
               link(["agents", `a${agent.id}`], { namespace: params.namespace }, agent.spec.name),
           ],
-          ["Status", (agent) => badge(agent.status)],
+          ["Status", (agent) => badge(statusOf(agent))],
           page.agents.some((agent) => agent.version) && ["Version", versionCell, "tight"],
           ["Kind", kind, "tight"],
           ["Node", (agent) => nodeName(agent.spec.node), "tight"],
@@ -188,7 +191,7 @@ async function one({ path, params }) {
   const deployment = (name) => link(["deployments", name], { namespace: spec.namespace }, name);
   return [
     heading(
-      [spec.name, " ", badge(agent.status)],
+      [spec.name, " ", badge(statusOf(agent))],
       [link(["agents"], { namespace: params.namespace }, "Agents"), ` / a${agent.id}`],
     ),
     agent.reason && notice("warn", agent.reason),

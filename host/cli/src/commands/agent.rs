@@ -7,7 +7,7 @@ mod proxy;
 
 use std::time::Duration;
 
-use quorate_types::agent::{AgentDetail, Promoted};
+use quorate_types::agent::{AgentDetail, AgentStatus, Promoted};
 use quorate_types::http::{AgentInfo, AgentInfoPage};
 use quorate_types::routing::{AgentRouting, METRICS_TTL};
 use quorate_types::service::Consistency;
@@ -230,7 +230,7 @@ fn rows(agents: &[AgentInfo]) -> Table {
 
     let mut table = Table::new(&headers);
     for AgentInfo { detail, routing, .. } in agents {
-        let AgentDetail { agent, status, last_seen, .. } = detail;
+        let AgentDetail { agent, last_seen, .. } = detail;
         let cells = [
             agent.id.to_string(),
             agent.spec.name.clone(),
@@ -240,13 +240,22 @@ fn rows(agents: &[AgentInfo]) -> Table {
             agent.spec.slots.to_string(),
             or_dash(agent.reading.map(|load| load.in_flight)),
             or_dash(agent.reading.map(|load| load.latency_us)),
-            status.to_string(),
+            status_text(detail, routing),
             or_dash(last_seen.map(ago)),
         ];
         let routing_cells = columns.iter().map(|(_header, cell)| or_dash(cell(routing)));
         table.row(cells.into_iter().chain(routing_cells));
     }
     table
+}
+
+/// An agent that is alive but asks for no work is not shown as `up`.
+fn status_text(detail: &AgentDetail, routing: &AgentRouting) -> String {
+    if detail.status == AgentStatus::Up && routing.paused {
+        "paused".to_owned()
+    } else {
+        detail.status.to_string()
+    }
 }
 
 /// The text of one input of routing, if the agent has it.
@@ -293,11 +302,11 @@ fn metrics_cell(routing: &AgentRouting) -> Option<String> {
 }
 
 fn fields(AgentInfo { detail, routing, .. }: &AgentInfo) -> Table {
-    let AgentDetail { agent, status, last_seen, .. } = detail;
+    let AgentDetail { agent, last_seen, .. } = detail;
     let mut table = Table::fields();
     table.field("id", agent.id);
     table.field("name", &agent.spec.name);
-    table.field("status", status);
+    table.field("status", status_text(detail, routing));
     let seen = last_seen.map(|time| format!("{} ({})", time_text(time), ago(time)));
     table.field("last seen", or_dash(seen));
     table.field("namespace", &agent.spec.namespace);

@@ -1,7 +1,7 @@
 //! Upstreams that fail, stall, cut their responses or are down.
 
 use reqwest::{Method, Response, Version};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, block_in_place};
 
 use super::mock::Mock;
 use super::{exit_code, logged, proxy, request, send, served, status_and_text, times_logged};
@@ -162,6 +162,19 @@ pub(super) async fn post_never_meets_a_stale_connection(cluster: &TestCluster) {
     }
 }
 
+/// Waits until `agent ls` shows an agent with this capability and this status.
+async fn until_listed(cluster: &TestCluster, capability: &str, status: &str) {
+    let is_match = |row: &str| {
+        let cells: Vec<_> = row.split_whitespace().collect();
+        cells.contains(&capability) && cells.contains(&status)
+    };
+    until_async(status, async || {
+        let table = block_in_place(|| cluster.run("agent ls"));
+        table.lines().any(is_match).then_some(())
+    })
+    .await;
+}
+
 pub(super) async fn unhealthy_upstream_gets_no_work(cluster: &TestCluster) {
     let mut sick = Mock::start();
     sick.set_page("/health", 200, "");
@@ -171,6 +184,7 @@ pub(super) async fn unhealthy_upstream_gets_no_work(cluster: &TestCluster) {
 
     sick.set_page("/health", 503, "loading");
     logged(&sick_proxy, UNAVAILABLE).await;
+    until_listed(cluster, "health", "paused").await;
     let sent: Vec<_> = (0..8).map(|_| send(request(cluster, Method::POST, "health"))).collect();
     for _request in &sent {
         well.next().await.answer(200, "well").await;
@@ -184,6 +198,7 @@ pub(super) async fn unhealthy_upstream_gets_no_work(cluster: &TestCluster) {
     assert_eq!(exit_code(&mut well_proxy).await, Some(0));
     sick.set_page("/health", 200, "");
     until_recovered(&sick_proxy).await;
+    until_listed(cluster, "health", "up").await;
     let sent = send(request(cluster, Method::POST, "health"));
     sick.next().await.answer(200, "recovered").await;
     assert_eq!(status_and_text(sent).await, (200, "recovered".to_owned()));
