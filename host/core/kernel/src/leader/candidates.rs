@@ -4,6 +4,7 @@
 //! a change to its leases, its offer, its assignments in flight or its record. Of the others, a round
 //! takes a *window* of at most [`WINDOW`] agents with a free slot. In a larger pool the window slides
 //! by one agent for each task, so that every agent gets work and the policy's table changes slowly.
+//! Tasks for which it matters which agent gets them are shown all agents with a free slot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -158,6 +159,30 @@ impl<'a> Candidates<'a> {
         placement: &mut Placement,
         kind: TaskKind<'_>,
     ) -> Window {
+        self.search_up_to(cx, placement, kind, WINDOW)
+    }
+
+    /// All agents with a free slot, including those that serve every queue.
+    pub(super) fn search_all<'c: 'a>(
+        &mut self,
+        cx: &Ctx<'c>,
+        placement: &mut Placement,
+        kind: TaskKind<'_>,
+    ) -> Window {
+        let mut agents = Vec::new();
+        for kind in with_general(kind) {
+            agents.extend(self.search_up_to(cx, placement, kind, usize::MAX).agents);
+        }
+        Window { agents, is_partial: false }
+    }
+
+    fn search_up_to<'c: 'a>(
+        &mut self,
+        cx: &Ctx<'c>,
+        placement: &mut Placement,
+        kind: TaskKind<'_>,
+        limit: usize,
+    ) -> Window {
         let (system, tags): (&'c Ledger, _) = (cx.view.system(), kind.tags());
         let Vacancies { full, starts, .. } = &placement.vacancies;
         let start = starts.get(&kind.key()).copied().unwrap_or_default();
@@ -167,7 +192,7 @@ impl<'a> Candidates<'a> {
         let failures = cx.failures.of(kind.wanted);
         let (mut window, mut usable) = (Window::default(), 0);
         for agent in system.find_agents_from(&tags, start, full).chain(wrapped) {
-            if usable == WINDOW {
+            if usable == limit {
                 window.is_partial = true;
                 break;
             }
@@ -227,7 +252,7 @@ impl<'a> Candidates<'a> {
             polling
         });
         for kind in with_general(kind) {
-            for agent in system.find_agents_among(&kind.tags(), &polling, WINDOW) {
+            for agent in system.find_agents_among(&kind.tags(), &polling, usize::MAX) {
                 if self.is_eligible(cx, kind, agent)
                     && self.examine(cx, placement, agent) == 0
                     && offers.remaining(agent.id, agent.incarnation) <= placement.reserved(agent.id)

@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+use quorate_types::feature_level::FEATURE_LEVEL_ROUTING;
+use quorate_types::routing::LABEL_ROUTING_KEY;
+
 use super::*;
 
 impl Harness {
@@ -57,6 +60,26 @@ fn large_pool_is_placed_in_windows_that_reach_every_agent() {
     assert_eq!(used.len(), workers.len(), "round robin visits every agent");
     let burst = env.submit_many(1_000);
     assert_eq!(env.holders(&burst).len(), workers.len(), "a burst fills every window");
+}
+
+#[test]
+fn routing_key_keeps_its_agent_in_a_large_pool() {
+    let mut env = Harness::at_level(FEATURE_LEVEL_ROUTING, &[]);
+    env.reply(apply_policy("balancer", "bounded-hash", Plan::default(), false));
+    let workers = env.register_many(200);
+    workers.iter().for_each(|worker| _ = env.take(*worker, 4_000));
+    let labels: BTreeMap<_, _> = [(LABEL_ROUTING_KEY.to_owned(), "owl".to_owned())].into();
+
+    // With this many tasks, a sliding window would pass every agent.
+    let mut used = BTreeSet::new();
+    for _task in 0..workers.len() {
+        let id = env.submit_spec(TaskDefinition { labels: labels.clone(), ..task("work") });
+        let lease = env.ledger().lease(id).expect("leased");
+        used.insert(lease.agent);
+        env.reply(Request::Complete(id, lease.token, Payload::default()));
+        env.take((lease.agent, lease.incarnation), 4_000);
+    }
+    assert_eq!(used.len(), 1, "{used:?}");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_ledger::{AgentSet, Claims, Ledger};
+use quorate_ledger::{AgentSet, Claims, Ledger, ReadyTask};
 use quorate_types::Requirements;
 
 use super::{ASSIGN_BATCH, Queue, Round};
@@ -78,6 +78,7 @@ impl<'a> Round<'a> {
             if !window.agents.is_empty() {
                 named_free += self.found.free(&window.agents);
                 window.agents.extend(&general.agents);
+                window.is_partial |= general.is_partial;
                 self.collect_tasks(cx, shard, kind, window, 0);
             }
         }
@@ -128,19 +129,30 @@ impl<'a> Round<'a> {
                 break;
             }
         }
+
+        // A window moves on with each task, so a policy could not keep choosing the same agent.
+        let pool = self.placement.pools.find(kind.wanted);
+        let reads_details = pool.is_some_and(|pool| self.placement.may_decline(pool));
+        let is_particular = |task: &ReadyTask| {
+            reads_details || shard.task_routing(task.id).is_some_and(|it| it.key().is_some())
+        };
+        if is_partial && tasks.iter().any(is_particular) {
+            let all = self.found.search_all(cx, self.placement, kind);
+            return self.collect_tasks(cx, shard, kind, all, more);
+        }
+
         if selective < SELECTIVE_MAX {
             self.found.add_full(cx, self.placement, kind, &mut agents);
             self.found.drop_excluded(cx, kind, &mut agents);
         }
         if !tasks.is_empty() {
-            let pool = self.placement.pools.find(kind.wanted);
             self.queues.push(Queue {
                 shard,
                 is_own: self.own.contains(&shard.group()),
                 kind,
                 agents,
                 is_partial,
-                reads_details: pool.is_some_and(|pool| self.placement.may_decline(pool)),
+                reads_details,
                 tasks,
                 placed: 0,
                 was_declined: false,
