@@ -11,6 +11,7 @@ mod leader_balance;
 mod lease_clock;
 mod liveness;
 mod membership;
+mod metric_shares;
 mod mirror;
 mod revocations;
 mod status;
@@ -34,6 +35,7 @@ pub use self::health::HealthGauges;
 use self::leader_balance::LeaderBalance;
 use self::liveness::Sweep;
 use self::membership::Members;
+use self::metric_shares::MetricShares;
 use self::mirror::Mirror;
 use self::revocations::Revocations;
 use self::status::StatusQuery;
@@ -51,6 +53,7 @@ pub(crate) struct Cluster {
     /// The ejections that this node has published.
     ejected: BTreeSet<AgentId>,
     sweep: Sweep,
+    metric_shares: MetricShares,
     health: Health,
     members: Members,
     /// Voter changes in flight at this leader, by request.
@@ -77,6 +80,7 @@ impl Cluster {
             reported_failed: BTreeSet::new(),
             ejected: BTreeSet::new(),
             sweep: Sweep::default(),
+            metric_shares: MetricShares::default(),
             health: Health::new(now.mono),
             members: Members::default(),
             voter_changes: BTreeMap::new(),

@@ -308,9 +308,9 @@ impl Membership {
         self.write(Key::weight(agent), Some(&record::encode_weight(weight)));
     }
 
-    /// Publishes an agent's encoded metrics.
-    pub fn publish_metrics(&mut self, agent: AgentId, body: &[u8]) -> Result<(), PublishError> {
-        self.gossip.write(Key::metrics(agent), Some(body))
+    /// Publishes an agent's encoded metrics, or deletes them if `body` is `None`.
+    pub fn set_metrics(&mut self, agent: AgentId, body: Option<&[u8]>) -> Result<(), PublishError> {
+        self.gossip.write(Key::metrics(agent), body)
     }
 
     /// Publishes whether this node's circuit breaker keeps work from an agent of any node.

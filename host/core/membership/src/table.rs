@@ -170,10 +170,11 @@ impl Table {
     pub(crate) fn write(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), PublishError> {
         let old = self.records.get(&key);
         let old_bytes = old.map_or(0, Stored::bytes);
+        let is_new = old.is_none_or(|old| old.value.is_none());
         // Workers choose the size of metrics, which must not displace the records of liveness.
         let is_crowded = |value: &[u8]| {
             value.len() > old_bytes && self.bytes - old_bytes + value.len() > OWNER_BYTES_MAX / 2
-                || old.is_none() && self.records.len() >= KEYS_MAX / 2
+                || is_new && self.records.len() - self.deleted >= KEYS_MAX / 2
         };
         match value {
             Some(value) if value.len() > VALUE_BYTES_MAX => {
@@ -188,7 +189,7 @@ impl Table {
             Some(value) if matches!(key.subject(), Subject::Metrics(_)) && is_crowded(value) => {
                 return Err(PublishError::NoSpaceForMetrics);
             }
-            None if old.is_none_or(|old| old.value.is_none()) => return Ok(()),
+            None if is_new => return Ok(()),
             Some(_) | None => {}
         }
         assert_eq!(self.seen, self.top, "the owner's table has no gaps");

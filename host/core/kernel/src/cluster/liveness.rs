@@ -131,8 +131,15 @@ impl Cluster {
         let published = self.gossip.published_agents();
         let is_gone = |id: &AgentId| cx.view.agent(*id).is_none_or(|one| one.retired.is_some());
         let missing: BTreeSet<_> = published.filter(is_gone).collect();
-        missing.intersection(&self.sweep.missing).for_each(|agent| self.gossip.retract(*agent));
+        let missing_before = std::mem::take(&mut self.sweep.missing);
+        missing.intersection(&missing_before).for_each(|agent| self.retract(*agent));
         self.sweep = Sweep { due: cx.now.mono + SWEEP_INTERVAL, missing };
+    }
+
+    /// Deletes the load sample, the weight and the metrics that this node publishes for an agent.
+    pub(super) fn retract(&mut self, agent: AgentId) {
+        self.gossip.retract(agent);
+        self.metric_shares.remove(agent);
     }
 
     pub(super) fn drain_gossip(&mut self, cx: &mut Ctx<'_>) {
@@ -267,13 +274,25 @@ impl Cluster {
         self.gossip.metrics(node, agent)
     }
 
+    /// Publishes an agent's metrics, if necessary in place of some of a namespace that has more.
     pub(crate) fn publish_metrics(
         &mut self,
+        namespace: &str,
         agent: AgentId,
         body: &[u8],
     ) -> Result<(), PublishError> {
         self.sweep.missing.remove(&agent);
-        self.gossip.publish_metrics(agent, body)
+
+        while let Err(error) = self.gossip.set_metrics(agent, Some(body)) {
+            if !matches!(error, PublishError::NoSpaceForMetrics) {
+                return Err(error);
+            }
+            let displaced = self.metric_shares.displaced_by(namespace, body.len()).ok_or(error)?;
+            self.metric_shares.remove(displaced);
+            self.gossip.set_metrics(displaced, None)?;
+        }
+        self.metric_shares.insert(namespace, agent, body.len());
+        Ok(())
     }
 
     pub(crate) fn candidate(&self, agent: &Agent, details: EndpointDetails) -> Candidate {

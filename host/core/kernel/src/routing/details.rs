@@ -132,8 +132,9 @@ impl Details {
             return Err(registration_ended(agent, incarnation));
         }
 
+        let namespace = &record.spec.namespace;
         let record: Record = (incarnation, cx.cluster_time(), metrics);
-        cluster.publish_metrics(agent, &cbor::encode(&record)).map_err(|error| {
+        cluster.publish_metrics(namespace, agent, &cbor::encode(&record)).map_err(|error| {
             RequestError::Unavailable(format!(
                 "cannot publish the metrics: {error}; use another node"
             ))

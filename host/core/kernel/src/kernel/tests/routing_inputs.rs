@@ -6,7 +6,9 @@ use quorate_policy::{
     Balancer, Descriptor, Fault, Feature, Inputs, Observation, Slot, Snapshot, Work,
 };
 use quorate_types::feature_level::FEATURE_LEVEL_ROUTING;
-use quorate_types::routing::{EndpointDetails, LABEL_ROUTING_KEY, METRICS_TTL};
+use quorate_types::routing::{
+    EndpointDetails, LABEL_ROUTING_KEY, METRIC_NAME_BYTES_MAX, METRICS_MAX, METRICS_TTL,
+};
 use quorate_types::worker::{PolledWork, WorkerRequest};
 
 use super::*;
@@ -193,6 +195,31 @@ fn report_of_an_ended_registration_is_refused() {
     env.reply(Request::Deregister(agent, incarnation));
     let report = WorkerRequest::Metrics(agent, incarnation, BTreeMap::new());
     assert!(matches!(env.error(Request::Worker(report)), RequestError::Conflict(_)));
+}
+
+/// Registers workers that send the largest report until one is refused. Returns how many were not.
+fn fill_with_metrics(env: &mut Harness, namespace: &str) -> usize {
+    let is_refused = |number: &usize| {
+        let spec = worker_spec(&format!("w{number}"), &["echo"]);
+        let spec = AgentSpec { namespace: namespace.to_owned(), ..spec };
+        let (agent, incarnation) = env.ask(op::register_with_options(spec.into()));
+
+        let names = (0..METRICS_MAX).map(|nth| format!("{nth:0>METRIC_NAME_BYTES_MAX$}"));
+        let metrics = names.map(|name| (name, 0.1_f64.into())).collect();
+        let id = env.request(Request::Worker(WorkerRequest::Metrics(agent, incarnation, metrics)));
+        matches!(env.response(id), Some(Err(RequestError::Unavailable(_))))
+    };
+    (0..1_000).find(is_refused).expect("the space is bounded")
+}
+
+#[test]
+fn namespace_gets_its_share_of_the_space_for_metrics() {
+    let mut env = Harness::at_level(FEATURE_LEVEL_ROUTING, &[]);
+    let alone = fill_with_metrics(&mut env, "first");
+    assert!(alone > 500, "one namespace may use all of the space: {alone}");
+
+    let shared = fill_with_metrics(&mut env, "second");
+    assert!(shared.abs_diff(alone / 2) <= 5, "{shared} of {alone}");
 }
 
 #[test]
