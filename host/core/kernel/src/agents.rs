@@ -270,6 +270,7 @@ impl Agents {
         if group == GroupId::SYSTEM {
             let changes = self.records.poll(ledger);
             changes.iter().for_each(|change| self.moves.on_record_changed(cx, change));
+            changes.iter().for_each(|change| self.external.on_record_changed(cx, change));
             let mut changed: Vec<_> = changes.iter().map(|change| change.id).collect();
             if before.as_ref().is_none_or(|it| it.feature_level() != ledger.feature_level()) {
                 changed.extend(self.hosted.registered());

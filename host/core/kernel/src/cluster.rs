@@ -124,6 +124,7 @@ impl Cluster {
             ToCluster::ListMembers(id) => cx.reply(id, Reply::Members(self.member_views(cx))),
             ToCluster::Workers(message) => self.on_worker_message(cx, message),
             ToCluster::PublishLoad(agent, load) => self.gossip.publish_reading(agent, load),
+            ToCluster::Retract(agent) => self.retract(agent),
             ToCluster::PublishWeight(agent, weight) => self.publish_weight(cx, agent, weight),
             ToCluster::StatusReceived(id, result) => self.on_status(cx, requests, id, result),
             ToCluster::VotersReserved(id, result) => self.on_reserved(cx, requests, id, result),

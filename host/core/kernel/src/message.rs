@@ -351,6 +351,8 @@ pub(crate) enum ToCluster {
     Workers(ToWorkers),
     PublishLoad(AgentId, LoadSample),
     PublishWeight(AgentId, u32),
+    /// Delete what this node publishes about an agent.
+    Retract(AgentId),
     StatusReceived(PendingId, OpResult),
     VotersReserved(PendingId, OpResult),
     ReservationTrimmed(PendingId, OpResult),

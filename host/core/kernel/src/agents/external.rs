@@ -8,6 +8,7 @@ mod polls;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_ledger::AgentChange;
 use quorate_types::agent::{AgentDetail, AgentOptions, Registration};
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::deadlines::Deadlines;
@@ -102,6 +103,16 @@ impl ExternalWorkers {
 
     pub(super) fn on_registered(&mut self, cx: &Ctx<'_>, agent: AgentId, incarnation: Incarnation) {
         self.liveness.on_registered(cx, agent, incarnation);
+    }
+
+    pub(super) fn on_record_changed(&mut self, cx: &mut Ctx<'_>, change: &AgentChange) {
+        if let (Some(before), Some(after)) = (&change.before, &change.after)
+            && before.incarnation != after.incarnation
+            && !before.spec.hosted
+            && !after.spec.hosted
+        {
+            self.calls.on_replaced(cx, after);
+        }
     }
 
     pub(crate) fn on_seen(&mut self, cx: &mut Ctx<'_>, from: NodeId, workers: &[Sighting]) {

@@ -17,6 +17,7 @@ mod timeouts;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use quorate_ledger::Agent;
 use quorate_types::deadlines::Deadlines;
 use quorate_types::rng::Rng;
 use quorate_types::time::micros;
@@ -226,6 +227,10 @@ impl WorkerCalls {
     /// Publishes each changed load, as for a hosted agent, unless the worker reports its own.
     pub(super) fn publish_loads(&mut self, cx: &mut Ctx<'_>, cluster: &Cluster) {
         for worker in std::mem::take(&mut self.changed) {
+            // The agent's id may already belong to a newer registration.
+            if has_ended(cx, worker) {
+                continue;
+            }
             let Some(inbox) = self.inboxes.get_mut(&worker) else { continue };
             let in_flight = inbox.held() + cx.view.leases_count(worker.0);
             let narrow = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
@@ -243,6 +248,19 @@ impl WorkerCalls {
                 cx.post(Message::LoadChanged(worker.0));
             }
         }
+    }
+
+    /// Discards the load of a worker's previous registration, which had the same id.
+    pub(super) fn on_replaced(&mut self, cx: &mut Ctx<'_>, record: &Agent) {
+        cx.post(ToCluster::Retract(record.id));
+
+        // The previous home may be down, and its last sample would pass for the worker's own.
+        if record.spec.node == cx.config.node && record.takes_calls() {
+            let idle = LoadSample { success_ppm: 1_000_000, ..LoadSample::default() };
+            self.inbox(cx.now.mono, (record.id, record.incarnation)).published = Some(idle);
+            cx.post(ToCluster::PublishLoad(record.id, idle));
+        }
+        cx.post(Message::LoadChanged(record.id));
     }
 
     /// Queues an attempt for an external worker, or refuses it.
