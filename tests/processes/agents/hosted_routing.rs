@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use quorate_types::Digest;
+use quorate_types::problem::ProblemKind;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
 
@@ -46,6 +48,8 @@ async fn hosted_handlers_take_http_requests_if_they_opt_in() {
     assert_eq!(echo.headers()["echo-x-a"], "1");
     assert!(!echo.headers().contains_key("echo-authorization"));
     assert_eq!(echo.text().await.expect("a body"), "Method::Put /echo/a?b=c 2000000");
+    let blob = env.client.get_blob(Digest::of("x".repeat(2_000_000).as_bytes())).await;
+    assert_eq!(blob.expect_err("the body is not stored").kind(), Some(ProblemKind::NotFound));
     let large = send(&env, Method::POST, "/v1/http/site", "stream 9").await;
     assert_eq!(large.bytes().await.expect("a body").len(), 9 << 20);
 

@@ -168,6 +168,7 @@ impl Agents {
                 hosted.on_registered(cx, index, &sent, result)
             }
             ToAgents::Reported(sent, result) => hosted.on_reported(cx, sent, result),
+            ToAgents::BodyPart(work, result) => hosted.on_body_part(cx, work, result),
             ToAgents::ResultRecorded(work, result) => hosted.on_result_recorded(cx, work, result),
         }
     }

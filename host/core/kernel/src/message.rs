@@ -73,6 +73,8 @@ pub(crate) enum Purpose {
     /// Log an agent's retirement, its new capabilities, or a denial.
     Report,
     RecordResult(WorkId),
+    /// Read a part of the streamed body of a hosted agent's call.
+    ReadBody(WorkId),
     Status(PendingId),
     ReserveVoters(PendingId),
     TrimReservation(PendingId),
@@ -112,6 +114,7 @@ impl Purpose {
             Self::RegisterAgent(index) => ToAgents::Registered(index, operation, result).into(),
             Self::Report => ToAgents::Reported(operation, result).into(),
             Self::RecordResult(work) => ToAgents::ResultRecorded(work, result).into(),
+            Self::ReadBody(work) => ToAgents::BodyPart(work, result).into(),
             Self::WorkerBarrier(node, session) => {
                 ToWorkers::BarrierFinished(node, session, result.is_ok()).into()
             }
@@ -231,6 +234,7 @@ pub(crate) enum ToAgents {
     Registered(usize, Operation, OpResult),
     Reported(Operation, OpResult),
     ResultRecorded(WorkId, OpResult),
+    BodyPart(WorkId, OpResult),
 }
 
 /// An external worker's long poll for leases or calls.

@@ -24,6 +24,7 @@ use quorate_ledger::Views;
 use quorate_types::access::TokenInfo;
 use quorate_types::compaction::Compaction;
 use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
+use quorate_types::feature_level::FEATURE_LEVEL_STREAMS;
 use quorate_types::health::ClusterEvent;
 use quorate_types::kv::{self, Changes, KvWatch};
 use quorate_types::limits::FEATURE_LEVEL_TRACING;
@@ -247,9 +248,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
 
     fn streams_bodies(&self, wanted: &Requirements) -> bool {
         let system = self.parts.groups.view(GroupId::SYSTEM);
-        let profiles = system.agents_for(wanted).map(|agent| system.profile_of(agent));
-        let mut takers = profiles.filter(|profile| profile.passthrough).peekable();
-        takers.peek().is_some() && takers.all(|profile| profile.streamed_bodies)
+        let hosts_stream = system.feature_level() >= FEATURE_LEVEL_STREAMS;
+        let agents = system.agents_for(wanted);
+        let mut takers = agents.filter(|agent| system.profile_of(agent).passthrough).peekable();
+        takers.peek().is_some()
+            && takers
+                .all(|agent| agent.profile.streamed_bodies || agent.spec.hosted && hosts_stream)
     }
 
     fn put_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>> {

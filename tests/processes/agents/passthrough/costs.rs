@@ -1,6 +1,7 @@
 //! Counts the HTTP requests that a proxy sends, and the blobs that a request's body leaves.
 
 use quorate_types::http::Registration;
+use quorate_types::problem::ProblemKind;
 use quorate_types::routing::AgentProfile;
 use quorate_types::{Digest, Payload};
 use reqwest::Method;
@@ -47,6 +48,26 @@ async fn tokens_take_no_http_request_and_pass_a_stalled_response() {
         requests = tokens => requests,
     };
     assert_eq!(requests, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn turns_with_a_large_image_store_no_blob() {
+    let cluster = TestCluster::of(1).await;
+    let (mut mock, _proxy) = served(&cluster, "vision", "");
+
+    let mut body = vec![7; 2 << 20];
+    for turn in 0..20 {
+        body.push(turn);
+        let sent = send(request(&cluster, Method::POST, "vision").body(body.clone()));
+        let mut received = mock.next().await;
+        assert!(received.body == body, "{} other bytes arrived", received.body.len());
+        let head = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 4";
+        received.write(&format!("{head}\r\n\r\nseen")).await;
+        assert_eq!(status_and_text(sent).await, (200, "seen".to_owned()));
+
+        let blob = cluster.client.get_blob(Digest::of(&body)).await;
+        assert_eq!(blob.expect_err("no blob").kind(), Some(ProblemKind::NotFound));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,6 +4,8 @@
 //! rejected as busy and the caller's router picks another agent. A call is cancelled at its
 //! deadline even if the caller stays silent. An agent can defer a call until before that deadline.
 
+mod body;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use quorate_types::deadlines::Deadlines;
 use quorate_types::passthrough::ResponseHead;
 use quorate_types::{Incarnation, NodeId, Payload, Time};
 
+use self::body::StreamedBody;
 use super::supervision::CrashCause;
 use super::{HostedAgents, role_of};
 use crate::agents::calls::{Budget, CallAttempt, CallKey, QUEUED_PER_SLOT, Source, StatusClass};
@@ -26,6 +29,7 @@ struct HostedCall {
     key: CallKey,
     /// Kept for redelivery.
     order: WorkOrder,
+    body: Option<StreamedBody>,
     received_at: Time,
     deadline: Time,
     started_at: Option<Time>,
@@ -118,13 +122,13 @@ impl HostedAgents {
         attempt: CallAttempt,
     ) {
         let CallAttempt { key, agent: (agent, incarnation), timeout, .. } = attempt;
-        // The agent has registered since the caller's node decided against a blob.
-        if attempt.spec.has_streamed_body() {
-            return key.send(cx, CallUpdate::Unknown);
-        }
         // The network promises at-most-once delivery, but a duplicate must never run twice.
         if self.calls.by_key.contains_key(&key) {
             return;
+        }
+        let streamed_bytes = attempt.spec.http.as_ref().and_then(|http| http.head.streamed_bytes);
+        if streamed_bytes.is_some_and(|size| !self.calls.has_space_for_body(size)) {
+            return key.send(cx, CallUpdate::Busy);
         }
         let (now, budget) = (cx.now.mono, Budget::of(key, &attempt.spec, cx.now.mono, timeout));
         if budget.is_some_and(|budget| !self.table.can_finish(index, now, budget)) {
@@ -163,10 +167,10 @@ impl HostedAgents {
         };
         let (work, deadline, queued) =
             (self.next_work_id(), now + timeout, start_within.and(budget));
-        cx.emit(Effect::StartWork(work, Box::new(order.clone())));
         let call = HostedCall {
             key,
             order,
+            body: streamed_bytes.map(StreamedBody::new),
             received_at: now,
             deadline,
             started_at: None,
@@ -177,6 +181,11 @@ impl HostedAgents {
             has_head: false,
             status: StatusClass::default(),
         };
+        if call.body.is_some() {
+            call.request_body_part(cx, work);
+        } else {
+            cx.emit(Effect::StartWork(work, Box::new(call.order.clone())));
+        }
         self.calls.table.insert(work, Box::new(call));
         self.calls.by_key.insert(key, work);
         self.calls.deadlines.set(work, deadline);
@@ -205,14 +214,18 @@ impl HostedAgents {
     /// because they enforce the same deadline with their own clocks.
     pub(crate) fn tick_calls(&mut self, cx: &mut Ctx<'_>) {
         while let Some(work) = self.calls.redeliveries.pop_expired(cx.now.mono) {
-            let Some(order) = self.calls.table.get(&work).map(|call| &call.order) else { continue };
-            let version =
-                self.versions.for_capability(cx.config, order.agent, Some(&order.capability));
-            cx.emit(Effect::StartWork(work, Box::new(WorkOrder { version, ..order.clone() })));
+            self.deliver_call(cx, work);
         }
         while let Some(work) = self.calls.deadlines.pop_expired(cx.now.mono) {
             self.cancel_call_work(cx, work);
         }
+    }
+
+    /// Starts a call that has waited, on the version that its agent has now.
+    fn deliver_call(&self, cx: &mut Ctx<'_>, work: WorkId) {
+        let Some(order) = self.calls.table.get(&work).map(|call| &call.order) else { return };
+        let version = self.versions.for_capability(cx.config, order.agent, Some(&order.capability));
+        cx.emit(Effect::StartWork(work, Box::new(WorkOrder { version, ..order.clone() })));
     }
 
     fn cancel_call_work(&mut self, cx: &mut Ctx<'_>, work: WorkId) {

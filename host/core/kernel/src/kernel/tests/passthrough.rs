@@ -1,6 +1,7 @@
-//! HTTP requests to external workers: who gets them, back-pressure, and what is repeated.
+//! HTTP requests to agents: who gets them, back-pressure, and what is repeated.
 
-use quorate_types::feature_level::FEATURE_LEVEL_ROUTING;
+use quorate_types::deployment::{DeploymentName, DeploymentRequest, DeploymentSpec, Replicas};
+use quorate_types::feature_level::{FEATURE_LEVEL_ROUTING, FEATURE_LEVEL_STREAMS};
 use quorate_types::passthrough::{Passthrough, RequestHead, ResponseHead, WINDOW_BYTES};
 use quorate_types::worker::{OutputPart, WorkerCallId, WorkerRequest};
 
@@ -154,4 +155,51 @@ fn client_error_leaves_a_workers_load_sample_unchanged() {
     for status in [404, 429] {
         assert_eq!(load_after(status, Duration::ZERO), measured, "{status}");
     }
+}
+
+/// A node with one hosted agent that takes HTTP requests.
+fn hosting_node() -> (Harness, AgentId) {
+    let mut env = Harness::at_level(FEATURE_LEVEL_STREAMS, &[]);
+    env.group(&[1], &[]);
+    let mut spec = DeploymentSpec::new(Replicas::Count(1));
+    spec.passthrough = true;
+    let name = DeploymentName::new("default", "llm");
+    let deploy = DeploymentRequest::Deploy(name, Digest::of(b"handler"), Box::new(spec));
+    env.reply(Request::Deployment(deploy));
+    env.advance(SECOND);
+
+    let agent = env.ledger().agents().next().expect("a replica").id;
+    (env, agent)
+}
+
+#[test]
+fn hosted_agent_gets_a_streamed_body_whole() {
+    let (mut env, _agent) = hosting_node();
+    let body: Bytes = (0..=250).cycle().take(2 << 20).collect();
+    let mut head = RequestHead::new("POST".to_owned(), "/chat".to_owned(), None, Vec::new());
+    head.streamed_bytes = Some(2 << 20);
+    let http = Some(Box::new(Passthrough { head, blob: None }));
+    let spec = Box::new(CallSpec { deadline_ms: 600_000, body: body.clone(), http, ..call("llm") });
+    env.feed(Input::Call { id: CallId(1), spec });
+    env.advance(SECOND);
+
+    assert_eq!(env.work.len(), 1, "{:?}", env.events);
+    assert!(env.work[0].1.input == Payload::Inline(body), "other bytes arrived");
+}
+
+#[test]
+fn client_error_leaves_a_hosted_agents_load_sample_unchanged() {
+    let (mut env, agent) = hosting_node();
+    let mut load_after = |status, took| {
+        start(&mut env, false);
+        env.advance(took);
+        let work = env.work.last().expect("a request").0;
+        env.feed(Input::WorkUpdate(work, AgentUpdate::Head(ResponseHead::new(status, Vec::new()))));
+        env.finish_last(Ok(Payload::default()));
+        load_of(&mut env, agent)
+    };
+
+    let measured = load_after(200, SECOND);
+    assert!(measured.latency_us > 0, "{measured:?}");
+    assert_eq!(load_after(429, Duration::from_millis(1)), measured);
 }
