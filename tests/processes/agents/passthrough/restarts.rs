@@ -1,11 +1,15 @@
 //! Streams that are open while a node is drained or stopped.
 
+use std::time::Duration;
+
 use quorate_types::NodeId;
 use reqwest::Response;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
 
 use super::lifecycle::open_stream;
 use super::mock::{Mock, Received};
-use super::{agents_of, proxy_with, served};
+use super::{agents_of, entry_url, proxy_with, served};
 use crate::harness::{TIMEOUT, TestCluster, create_cluster, http, send_signal, until_async};
 
 /// Servers whose drain outlasts any delay of the test.
@@ -112,4 +116,43 @@ async fn only_node_finishes_a_stream_before_it_stops() {
     begin_stop(&cluster, 0).await;
     finish(stream).await;
     await_exit(&mut cluster, 0).await;
+}
+
+/// Sends a request on a connection that stays open, and returns the head of the response.
+async fn exchange(
+    cluster: &TestCluster,
+    socket: &mut BufReader<TcpStream>,
+    mock: &mut Mock,
+) -> String {
+    let request = format!(
+        "GET /v1/http/model HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {}\r\n\r\n",
+        cluster.token()
+    );
+    socket.write_all(request.as_bytes()).await.expect("sent");
+    let mut received = mock.next().await;
+    received.write("HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").await;
+
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        assert_ne!(socket.read_line(&mut head).await.expect("a response"), 0, "{head}");
+    }
+    assert!(head.starts_with("HTTP/1.1 204"), "{head}");
+    head
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stopping_node_answers_a_late_request_on_an_idle_connection() {
+    let mut cluster = cluster_of(3).await;
+    let (mut mock, _proxy) = served(&cluster, "model", "");
+    let address = entry_url(&cluster).replace("http://", "");
+    let mut socket = BufReader::new(TcpStream::connect(address).await.expect("a node"));
+    exchange(&cluster, &mut socket, &mut mock).await;
+
+    begin_stop(&cluster, 2).await;
+    let is_open = tokio::time::timeout(Duration::from_secs(8), socket.fill_buf()).await.is_err();
+    assert!(is_open, "the node has closed the connection before its idle timeout");
+
+    let head = exchange(&cluster, &mut socket, &mut mock).await;
+    assert!(head.contains("connection: close"), "{head}");
+    await_exit(&mut cluster, 2).await;
 }

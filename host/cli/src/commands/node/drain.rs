@@ -18,8 +18,6 @@ use super::api::ApiServer;
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Other nodes can send work for this long after that record, until they have applied it too.
 const SPREAD_TIME: Duration = Duration::from_millis(250);
-/// The pools of httpx and Node.js do not reuse a connection that has been idle for this long.
-const IDLE_PASSTHROUGH_TIME: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 const EXAMINE_MS: u64 = 5_000;
@@ -41,10 +39,11 @@ pub(super) async fn drain(node: &Node, server: ApiServer, timeout: Duration) -> 
 
     let passthrough_closed = server.passthrough_closed();
     let finished = async {
-        // Each open connection can bring one more request, whose response then closes it.
+        // Each open connection can bring one more request, whose response then closes it. The
+        // others end at the API's usual idle timeout, which load balancers already allow for.
         if !is_alone && drain.until(timeout, is_idle).await {
             let left = timeout.saturating_sub(drain.started.elapsed());
-            tokio::time::timeout(left.min(IDLE_PASSTHROUGH_TIME), passthrough_closed).await.ok();
+            tokio::time::timeout(left, passthrough_closed).await.ok();
         }
         if !drain.until(timeout, is_idle).await {
             tracing::warn!(
