@@ -203,3 +203,19 @@ fn client_error_leaves_a_hosted_agents_load_sample_unchanged() {
     assert!(measured.latency_us > 0, "{measured:?}");
     assert_eq!(load_after(429, Duration::from_millis(1)), measured);
 }
+
+#[test]
+fn load_does_not_count_the_calls_of_a_replaced_worker() {
+    let mut env = Harness::at_level(FEATURE_LEVEL_ROUTING, &[]);
+    let old = register(&mut env, "server", true);
+    start(&mut env, false);
+    take(&mut env, old).expect("a request");
+    assert_eq!(load_of(&mut env, old.0).in_flight, 1);
+
+    let new = register(&mut env, "server", true);
+    assert_eq!(new.0, old.0);
+    assert_eq!(load_of(&mut env, new.0).in_flight, 0);
+
+    start(&mut env, false);
+    assert_eq!(load_of(&mut env, new.0).in_flight, 1);
+}

@@ -252,28 +252,6 @@ fn load_is_measured_unless_the_worker_reports_it() {
     assert_eq!(load_after_call(&mut env, 2), 9);
 }
 
-#[test]
-fn load_does_not_count_the_calls_of_a_replaced_worker() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
-    let old = register(&mut env, "w", 2);
-    let in_flight = |env: &mut Harness| {
-        env.advance(Duration::from_millis(300));
-        let detail = env.ask(op::agent(old.0, Consistency::Stale));
-        detail.agent.reading.expect("a load sample").in_flight
-    };
-    for id in [1, 2] {
-        start(&mut env, id, false);
-        take_one(&mut env, old);
-    }
-    assert_eq!(in_flight(&mut env), 2);
-
-    let new = register(&mut env, "w", 2);
-    assert_eq!(new.0, old.0);
-    assert_eq!(in_flight(&mut env), 0);
-    start(&mut env, 3, false);
-    assert_eq!(in_flight(&mut env), 1);
-}
-
 fn newest_with_call() -> (Harness, Worker, WorkerCallId) {
     let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
     env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_HANDLERS));
