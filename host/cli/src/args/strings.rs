@@ -242,7 +242,7 @@ pub(super) fn warnings(command: &Command, matches: &ArgMatches) -> Vec<String> {
         found = warnings(child, inner);
     }
 
-    for warning in command.get_arguments().flat_map(|arg| warnings_of(arg, matches)) {
+    for warning in command.get_arguments().flat_map(|arg| warnings_of(command, arg, matches)) {
         // A global flag has its value at every level.
         if !found.contains(&warning) {
             found.push(warning);
@@ -251,7 +251,7 @@ pub(super) fn warnings(command: &Command, matches: &ArgMatches) -> Vec<String> {
     found
 }
 
-fn warnings_of(arg: &Arg, matches: &ArgMatches) -> Vec<String> {
+fn warnings_of(command: &Command, arg: &Arg, matches: &ArgMatches) -> Vec<String> {
     let subject = subject(arg, matches);
     let check = |mistakes: &[Mistake], text: &str| {
         first_cause(mistakes, text).map(|cause| format!("{subject} {text:?} {cause}"))
@@ -268,8 +268,13 @@ fn warnings_of(arg: &Arg, matches: &ArgMatches) -> Vec<String> {
     found.extend(values::<Pattern>(arg, matches).iter().filter_map(|it| check(IN_PATTERN, &it.0)));
     found.extend(values::<Key>(arg, matches).iter().filter_map(|it| check(IN_KEY, &it.0)));
     found.extend(values::<Setting>(arg, matches).iter().filter_map(|it| check_setting(&it.0)));
+    let is_of_agent =
+        ["proxy", "deploy"].contains(&command.get_name()) && arg.get_long() == Some("label");
     for Label { name, value } in values::<Label>(arg, matches) {
-        found.extend(check_label(format!("{name}={value}")));
+        // An agent's label may list values, as `model=a,b` does.
+        let is_list = is_of_agent && !value.contains('=');
+        let items = if is_list { value.split(',').collect() } else { vec![value.as_str()] };
+        found.extend(items.into_iter().filter_map(|item| check_label(format!("{name}={item}"))));
     }
     for filter in values::<LabelFilter>(arg, matches) {
         found.extend(check_label(filter.to_string()));

@@ -85,8 +85,9 @@ impl PolicyInstance {
         // As on a node, an older policy gets a sequence number for work without a key.
         let key = record.inputs.key.unwrap_or(self.revision);
         let inputs = shown(&record.inputs, self.policy.inputs());
-        let picked =
-            self.policy.choose(key, &Work { kind: record.decision.work, inputs, skip: &[] })?;
+        let attributes = record.attributes.clone();
+        let work = Work { kind: record.decision.work, inputs, attributes, skip: &[] };
+        let picked = self.policy.choose(key, &work)?;
         let Some(index) = table::find(self.policy.as_ref(), &rows, picked)? else {
             return Ok(None);
         };

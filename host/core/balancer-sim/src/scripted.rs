@@ -1,7 +1,7 @@
 //! A policy for tests, which reads details and whose choice is a function.
 
 use quorate_policy::{
-    Balancer, Descriptor, Fault, Feature, Inputs, Observation, Slot, Snapshot, Work,
+    Balancer, Decision, Descriptor, Fault, Feature, Inputs, Observation, Slot, Snapshot, Work,
 };
 use quorate_types::member::Labels;
 use quorate_types::routing::EndpointDetails;
@@ -71,8 +71,8 @@ impl Balancer for Scripted {
         self.entry_labels.clone_from(labels);
     }
 
-    fn choose(&mut self, _key: u64, work: &Work<'_>) -> Result<Option<Slot>, Fault> {
-        Ok((self.choose)(self, work))
+    fn decide(&mut self, _key: u64, work: &Work<'_>) -> Result<Decision, Fault> {
+        Ok((self.choose)(self, work).into())
     }
 
     fn observe(&mut self, _ended: &[Observation]) -> Result<(), Fault> {

@@ -7,6 +7,7 @@
 //! * A node without capacity answers `Busy` before the work starts. The router picks again, and if
 //!   all agents are busy, the call waits in its pool's queue (`backlog`).
 //! * A node answers `TooLate` if its agent would not finish in time. If all do, the call is refused.
+//! * A proxy can mark a response as a refusal. The call then tries the other agents (`refusals`).
 //! * A timeout counts against an agent only if the agent had nearly all of the call's time.
 //! * After any other failure the work may have run. The failure policy may retry an idempotent call
 //!   unless part of its reply was forwarded. Any other call fails.
@@ -21,7 +22,7 @@ use quorate_policy::failure::guard::Next;
 use quorate_policy::{Outcome, Snapshot};
 use quorate_types::cbor::DecodeError;
 use quorate_types::deadlines::Deadlines;
-use quorate_types::time::micros;
+use quorate_types::routing::EndpointIdentity;
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
     AgentId, CallId, Incarnation, NodeId, PolicyEpoch, RequestError, Requirements, Time,
@@ -35,19 +36,27 @@ use crate::pools::{PoolId, Pools};
 use crate::recorder::Recorder;
 use crate::registry::Registry;
 use crate::scopes::{PerScope, ScopeId, Scopes};
+use crate::traffic::Traffic;
 use crate::version_stats::StatsByVersion;
 use crate::versions::Versions;
+use crate::work::ParsedBody;
 
 mod backlog;
 mod body;
 mod delivery;
+mod ending;
+mod parsing;
+mod refusals;
 mod reply;
 mod retries;
 mod routing;
+mod selection;
 mod waiting;
 
 use backlog::{Backlog, Pass};
 pub use delivery::Delivery;
+pub use parsing::BodyToParse;
+use refusals::{Refusals, Rests};
 use reply::ReplyProgress;
 use routing::{RoutingInputs, key_of};
 pub use waiting::HTTP_WAIT_MAX;
@@ -126,6 +135,8 @@ pub enum CallEffect {
         /// The bytes of the body that were read.
         bytes: u64,
     },
+    /// Parse a body on another thread, and pass the result to [`Calls::on_parsed`].
+    Parse(CallId, BodyToParse),
     /// Send an event to the caller.
     Reply {
         /// The call.
@@ -155,11 +166,18 @@ struct Attempt {
     pool: PoolId,
     /// The scope of the balancer.
     scope: ScopeId,
-    /// `None` if the host chose the agent, rather than the balancer.
+    /// `None` for a probe, which the host sends without asking the balancer.
     decided: Option<ChoiceToken>,
     epoch: PolicyEpoch,
     /// The decision's number in the recorder, if it was sampled.
     recorded: Option<u64>,
+    /// The agent's name, if the call is an HTTP request.
+    server: Option<Arc<EndpointIdentity>>,
+    /// Whether the agent was the last resort.
+    was_resting: bool,
+    /// The status of the response, and the pause that it asks for.
+    status: Option<u16>,
+    retry_after_ms: Option<u32>,
 }
 
 #[derive(Debug)]
@@ -180,10 +198,16 @@ struct Call {
     current: Option<Attempt>,
     /// The next step if the current attempt is still silent when the policy's `wait` is over.
     after_wait: Option<Next>,
-    /// The agent that just failed, if the policy wants the retry elsewhere.
-    avoid: Option<AgentId>,
+    /// The agents on which an attempt has failed, in order.
+    failed_on: Vec<AgentId>,
+    /// Whether the failure policy wants the next attempt on another agent.
+    goes_elsewhere: bool,
+    refusals: Refusals,
+    /// The body, for each policy version that reads it.
+    parsed: Vec<ParsedBody>,
+    is_parsing: bool,
     /// Agents that were busy in this round.
-    refused_by: BTreeSet<AgentId>,
+    busy: BTreeSet<AgentId>,
     /// Agents that would not have finished the call in time. They are not asked again.
     too_late_for: BTreeSet<AgentId>,
     reply: ReplyProgress,
@@ -200,6 +224,7 @@ pub struct Calls {
     /// The end of each delay that the failure policy has asked for.
     waiting: Deadlines<CallId>,
     backlog: Backlog,
+    rests: Rests,
     /// The requirements of the latest call, which the next one usually shares.
     latest: Arc<Requirements>,
     pools: Pools,
@@ -208,6 +233,8 @@ pub struct Calls {
     pub version_stats: PerScope<StatsByVersion>,
     /// A sample of recent decisions and their outcomes.
     pub recorder: PerScope<Recorder>,
+    /// The metrics of HTTP requests.
+    pub traffic: Traffic,
     seed: u64,
     /// The node that receives the calls.
     node: Option<NodeId>,
@@ -232,11 +259,13 @@ impl Calls {
             deadlines: Deadlines::default(),
             waiting: Deadlines::default(),
             backlog: Backlog::default(),
+            rests: Rests::default(),
             latest: Arc::default(),
             pools: Versions::from(policy).into(),
             states: PolicyStates::default(),
             version_stats: PerScope::default(),
             recorder: PerScope::default(),
+            traffic: Traffic::default(),
             seed,
             node: None,
             effects: VecDeque::new(),
@@ -368,8 +397,12 @@ impl Calls {
             failures: 0,
             current: None,
             after_wait: None,
-            avoid: None,
-            refused_by: BTreeSet::new(),
+            failed_on: Vec::new(),
+            goes_elsewhere: false,
+            refusals: Refusals::default(),
+            parsed: Vec::new(),
+            is_parsing: false,
+            busy: BTreeSet::new(),
             too_late_for: BTreeSet::new(),
             reply: ReplyProgress::default(),
             started_at: now,
@@ -402,84 +435,6 @@ impl Calls {
             self.serve_queue(now, &pool, pass, cx);
         }
         switched
-    }
-
-    /// Ends the current attempt, and reports its outcome to the balancer.
-    fn close(&mut self, now: Time, id: CallId, outcome: Outcome) -> Option<(Target, PolicyEpoch)> {
-        let call = self.calls.get_mut(&id)?;
-        let attempt = call.current.take()?;
-        if call.after_wait.take().is_some() {
-            self.waiting.cancel(id);
-        }
-        let ran = match outcome {
-            Outcome::Refused | Outcome::Unused => false,
-            Outcome::Ok | Outcome::Error | Outcome::Timeout => true,
-        };
-        // A long stream does not make its agent slow.
-        let answered_at = call.reply.first_byte_at.unwrap_or(now);
-        let since_start =
-            |at: Time| if ran { micros(at.since(attempt.target.started_at)) } else { 0 };
-        let latency_us = since_start(answered_at);
-        if let Some(recorder) = self.recorder.get_mut(attempt.scope) {
-            recorder.ended(attempt.recorded, latency_us, outcome);
-        }
-        if outcome != Outcome::Refused {
-            self.backlog.on_slot_freed(&call.wanted, attempt.target.agent, ran);
-        }
-        let Some(decided) = attempt.decided else { return Some((attempt.target, attempt.epoch)) };
-        // If the pool has been closed, no policy is left to observe the outcome.
-        if let Some(pool) = self.pools.of(attempt.pool) {
-            pool.close_stream(decided, latency_us, since_start(now), outcome);
-        }
-        if ran {
-            call.decided_by = None;
-            self.states.count_finished();
-            let total_us = micros(answered_at.since(call.started_at));
-            if let Some(stats) = self.version_stats.get_mut(attempt.scope) {
-                stats.ended(attempt.epoch, call.key, total_us, outcome);
-            }
-        }
-        Some((attempt.target, attempt.epoch))
-    }
-
-    /// Stops waiting for the current attempt, if there is one, and returns its recipient.
-    fn abandon(&mut self, now: Time, id: CallId, outcome: Outcome) -> Option<Target> {
-        let closed = self.close(now, id, outcome);
-        let call = self.calls.get(&id)?;
-        if let Some((Target { node, .. }, _epoch)) = closed {
-            self.effects.push_back(CallEffect::Abandon { call: id, attempt: call.attempts, node });
-        } else if let Some((scope, epoch)) = call.decided_by
-            && outcome == Outcome::Timeout
-            && let Some(stats) = self.version_stats.get_mut(scope)
-        {
-            // The version chose only busy agents, or none, which counts against it.
-            stats.ended(epoch, call.key, micros(now.since(call.started_at)), outcome);
-        }
-        closed.map(|(target, _epoch)| target)
-    }
-
-    fn finish(
-        &mut self,
-        now: Time,
-        id: CallId,
-        event: Result<CallEvent, RequestError>,
-        cx: &mut CallCtx<'_>,
-    ) {
-        if let Some(call) = self.remove(id) {
-            let took = call.reply.first_byte_at.unwrap_or(now).since(call.started_at);
-            let succeeded = event.is_ok() && !call.reply.is_server_error;
-            let scope = cx.failures.scope_of(&call.wanted);
-            cx.failures.in_scope(scope).call_ended(id, took, succeeded);
-        }
-        self.effects.push_back(CallEffect::Reply { call: id, event });
-    }
-
-    fn remove(&mut self, id: CallId) -> Option<Box<Call>> {
-        self.deadlines.cancel(id);
-        self.waiting.cancel(id);
-        let call = self.calls.remove(&id)?;
-        self.backlog.remove(&call.wanted, id);
-        Some(call)
     }
 }
 

@@ -67,6 +67,15 @@ struct Row {
     candidate: Option<Candidate>,
     /// Open picks, as counted by this node.
     in_flight: i64,
+    /// The part of the latest load sample that was not this node's. Adding it to `in_flight` lets
+    /// each of this node's picks count before the next sample has it.
+    of_other_nodes: i64,
+}
+
+impl Row {
+    fn note_sample(&mut self, reading: LoadSample) {
+        self.of_other_nodes = (i64::from(reading.in_flight) - self.in_flight).max(0);
+    }
 }
 
 /// The effect of [`Endpoints::set`].
@@ -118,13 +127,16 @@ impl Endpoints {
         let mut is_replaced = candidates.len() != self.members.len();
         for new in candidates {
             let slot = self.assign(new.agent);
-            let row = &mut self.rows[index(slot)].candidate;
-            match row.as_ref() {
+            let row = &mut self.rows[index(slot)];
+            if row.candidate.as_ref().is_none_or(|old| old.reading != new.reading) {
+                row.note_sample(new.reading);
+            }
+            match row.candidate.as_ref() {
                 Some(old) if *old == new => {}
                 Some(old) if old.is_same_agent(&new) => resampled.push(slot),
                 Some(_) | None => is_replaced = true,
             }
-            *row = Some(new);
+            row.candidate = Some(new);
             members.push(slot);
         }
         if !is_replaced {
@@ -165,7 +177,10 @@ impl Endpoints {
     /// Stores a load sample. Returns the agent's slot if the agent can be chosen.
     pub fn set_reading(&mut self, agent: AgentId, reading: LoadSample) -> Option<Slot> {
         let slot = self.slot_of(agent)?;
-        self.rows[index(slot)].candidate.as_mut()?.reading = reading;
+        let row = &mut self.rows[index(slot)];
+        if std::mem::replace(&mut row.candidate.as_mut()?.reading, reading) != reading {
+            row.note_sample(reading);
+        }
         Some(slot)
     }
 
@@ -230,6 +245,11 @@ impl Endpoints {
         self.rows.get(index(slot))?.candidate.as_ref()
     }
 
+    /// An agent, if it can be chosen.
+    pub fn candidate(&self, agent: AgentId) -> Option<&Candidate> {
+        self.at(self.slot_of(agent)?)
+    }
+
     /// The slot of a known agent.
     pub fn slot_of(&self, agent: AgentId) -> Option<Slot> {
         self.slots.get(&agent).copied()
@@ -261,7 +281,9 @@ impl Endpoints {
             Feature::Capacity => i64::from(*capacity),
             Feature::Local => i64::from(Some(*node) == self.home),
             Feature::Id => details.identity.id.cast_signed(),
-            Feature::TotalInFlight => own.max(reading.in_flight.into()),
+            // For tasks, `own` is the ledger's count, which covers all nodes already.
+            Feature::TotalInFlight if self.home.is_none() => own.max(reading.in_flight.into()),
+            Feature::TotalInFlight => own + self.rows[index(slot)].of_other_nodes,
         }
     }
 }

@@ -9,6 +9,7 @@
 //! * [`scopes`]: the policies that serve only a namespace or a capability.
 //! * [`work`]: the call or task as a router sees it.
 //! * [`calls`]: attempts, deadlines and retries; [`recorder`]: a sample of recent decisions.
+//! * [`traffic`]: the metrics of HTTP requests, by capability and server.
 //! * [`failure`]: the failure policy, with its guard rails and circuit breakers.
 //! * `policy_state`: saves policy state across restarts.
 //!
@@ -18,6 +19,7 @@
 
 pub mod calls;
 pub mod canary_analysis;
+mod departures;
 pub mod endpoints;
 pub mod failure;
 pub mod policy_loader;
@@ -28,23 +30,29 @@ pub mod recorder;
 pub mod registry;
 pub mod router;
 pub mod scopes;
+pub mod traffic;
 pub mod version_stats;
 pub mod versions;
 pub mod work;
 
-pub use calls::{CallCtx, CallEffect, Calls, Delivery, HTTP_WAIT_MAX, negligible_wait};
+pub use calls::{
+    BodyToParse, CallCtx, CallEffect, Calls, Delivery, HTTP_WAIT_MAX, negligible_wait,
+};
 pub use canary_analysis::{has_enough_calls, rollback_reason};
 pub use endpoints::{Candidate, Endpoints, TableChange};
 pub use failure::{
     FailedAttempt, FailureControl, FailureCounts, FailureEvent, Failures, Member, Planned, Subject,
 };
-pub use policy_loader::{GuardedFailure, GuardedPolicy, NativeSource, PolicyRef, PolicySource};
+pub use policy_loader::{
+    GuardedFailure, GuardedPolicy, NativeSource, PolicyRef, PolicySource, UnavailablePolicy,
+};
 pub use pool::{Choice, ChoiceToken, Pool, ShadowPick};
 pub use pools::{CachedPool, OPEN_POOLS_MAX, POOLS_MAX, PoolId, Pools};
 pub use recorder::Recorder;
 pub use registry::{Cursor, Entry, Registry};
-pub use router::{Pick, Router};
+pub use router::{NoPick, NoPickReason, Pick, Router};
 pub use scopes::{PerScope, ScopeId, ScopedVersions, Scopes};
+pub use traffic::Traffic;
 pub use version_stats::{StatsByVersion, VersionTotals};
 pub use versions::{CONTROL_PPM, SecondaryVersion, Versions};
-pub use work::WorkItem;
+pub use work::{ParsedBody, WorkItem};

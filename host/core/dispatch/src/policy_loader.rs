@@ -2,7 +2,7 @@
 //! supplies a component with a native fallback; the simulator supplies either kind.
 
 use quorate_policy::failure::{self, FailurePolicy};
-use quorate_policy::{Balancer, Snapshot};
+use quorate_policy::{Balancer, Descriptor, Fault, Feature, Inputs, Observation, Slot, Snapshot};
 use quorate_types::policy_slot::OnError;
 use quorate_types::{Digest, PolicyEpoch};
 
@@ -151,5 +151,66 @@ impl GuardedPolicy for Native {
     }
     fn restored_state(&self) -> bool {
         self.1
+    }
+}
+
+/// Stands in for a component that cannot be opened, and whose fallback must not pick.
+#[derive(Debug)]
+pub struct UnavailablePolicy {
+    descriptor: Descriptor,
+    inputs: Inputs,
+    has_failed: bool,
+}
+
+impl UnavailablePolicy {
+    /// `has_failed` tells whether the component is to blame.
+    pub fn new(policy: &PolicyRef, has_failed: bool) -> Self {
+        let descriptor = Descriptor {
+            name: policy.name.clone(),
+            state_schema: 0,
+            reads_schemas: Vec::new(),
+            features: Vec::new(),
+            batch_max: 1,
+        };
+        Self { descriptor, inputs: Inputs::default(), has_failed }
+    }
+}
+
+impl Balancer for UnavailablePolicy {
+    fn describe(&self) -> &Descriptor {
+        &self.descriptor
+    }
+    fn replace(&mut self, _revision: u64, _slots: &[Slot], _columns: &[i64]) -> Result<(), Fault> {
+        Ok(())
+    }
+    fn patch(&mut self, _feature: Feature, _slots: &[Slot], _values: &[i64]) -> Result<(), Fault> {
+        Ok(())
+    }
+    fn pick(&mut self, _key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
+        Err(Fault::Unavailable(0))
+    }
+    fn inputs(&self) -> Option<&Inputs> {
+        Some(&self.inputs)
+    }
+    fn observe(&mut self, _ended: &[Observation]) -> Result<(), Fault> {
+        Ok(())
+    }
+    fn save(&mut self) -> Result<Snapshot, Fault> {
+        Err(Fault::Unavailable(0))
+    }
+}
+
+impl GuardedPolicy for UnavailablePolicy {
+    fn balancer(&mut self) -> &mut dyn Balancer {
+        self
+    }
+    fn fell_back(&self) -> bool {
+        true
+    }
+    fn failed(&self) -> bool {
+        self.has_failed
+    }
+    fn restored_state(&self) -> bool {
+        false
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Arc;
 
 use quorate_policy::{Inputs, Observation, Outcome, Slot, Snapshot};
 use quorate_types::member::Labels;
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::endpoints::{Candidate, Endpoints, TableChange};
 use crate::policy_loader::{GuardedPolicy, PolicyRef};
-use crate::router::{Pick, Router};
+use crate::router::{NoPick, Pick, Router};
 use crate::versions::{Versions, is_in_share};
 use crate::work::WorkItem;
 
@@ -341,7 +342,7 @@ impl Pool {
     }
 
     /// The optional inputs of each version that reads details.
-    pub(crate) fn inputs(&self) -> impl Iterator<Item = &Inputs> {
+    pub(crate) fn inputs(&self) -> impl Iterator<Item = &Arc<Inputs>> {
         self.versions.iter().filter_map(|version| version.router.inputs())
     }
 
@@ -350,10 +351,18 @@ impl Pool {
         self.versions.len() > 1 && work.rollout_key.is_some_and(|key| is_in_share(key, &self.share))
     }
 
-    /// The epoch of the version that decides for this work, if that version may decline agents.
-    pub fn selective_epoch(&self, work: &WorkItem<'_>) -> Option<PolicyEpoch> {
-        let version = &self.versions[usize::from(self.is_for_secondary(work))];
-        version.router.inputs().map(|_inputs| version.policy.epoch)
+    fn deciding(&self, work: &WorkItem<'_>) -> &Version {
+        &self.versions[usize::from(self.is_for_secondary(work))]
+    }
+
+    /// The epoch of the version that decides for this work.
+    pub(crate) fn epoch_for(&self, work: &WorkItem<'_>) -> PolicyEpoch {
+        self.deciding(work).policy.epoch
+    }
+
+    /// The optional inputs of that version. Only a version that has any may decline agents.
+    pub fn inputs_for(&self, work: &WorkItem<'_>) -> Option<&Inputs> {
+        self.deciding(work).router.inputs().map(Arc::as_ref)
     }
 
     /// Like [`Self::choose_for`], for work that has nothing but a rollout key.
@@ -361,9 +370,14 @@ impl Pool {
         self.choose_for(&WorkItem { rollout_key, ..WorkItem::default() }, passed)
     }
 
-    /// Chooses an agent, or `None` if the pool is empty or the policy declines. `passed` counts the
-    /// choices already skipped, so that a policy with key affinity picks another agent.
+    /// Like [`Self::decide`], for work that waits whatever the reason is.
     pub fn choose_for(&mut self, work: &WorkItem<'_>, passed: u64) -> Option<Choice> {
+        self.decide(work, passed).ok()
+    }
+
+    /// Chooses an agent. `passed` counts the choices already skipped, so that a policy with key
+    /// affinity picks another agent.
+    pub(crate) fn decide(&mut self, work: &WorkItem<'_>, passed: u64) -> Result<Choice, NoPick> {
         let is_secondary = self.is_for_secondary(work);
         let (by, other) = match self.versions.as_mut_slice() {
             [active, secondary] if is_secondary => (secondary, Some(active)),
@@ -375,19 +389,20 @@ impl Pool {
         let shadow = other.map(|other| (other.router.pick(work, passed, &self.table), other));
         let picked = by.router.pick(work, passed, &self.table);
         let secondary = shadow.map(|(shadow, other)| {
-            let same = picked.zip(shadow).is_some_and(|(pick, shadow)| pick.slot == shadow.slot);
+            let failed = shadow.as_ref().map_or_else(|none| none.failed, |pick| pick.failed);
+            let shadow = shadow.ok();
+            let same = picked.as_ref().ok().zip(shadow).is_some_and(|(a, b)| a.slot == b.slot);
             if let Some(Pick { slot, .. }) = shadow.filter(|_shadow| !same) {
                 other.router.learn(Observation::new(slot, 0, Outcome::Unused));
             }
             let fallback = shadow.is_some_and(|shadow| shadow.fallback);
-            let failed = shadow.is_some_and(|shadow| shadow.failed);
             (other.id, ShadowPick { epoch: other.policy.epoch, same, fallback, failed })
         });
 
         let pick = picked?;
         self.table_uses = self.table_uses.saturating_add(1);
         let also = secondary.filter(|(_id, shadow)| shadow.same).map(|(id, _shadow)| id);
-        let candidate = self.table.at(pick.slot)?.clone();
+        let candidate = self.table.at(pick.slot).ok_or_else(NoPick::default)?.clone();
         let in_flight = u32::try_from(self.table.in_flight(pick.slot)).unwrap_or(0);
         let reading = LoadSample { in_flight, ..candidate.reading };
         let choice = Choice {
@@ -401,7 +416,15 @@ impl Pool {
             reading,
         };
         self.count(pick.slot, 1);
-        Some(choice)
+        Ok(choice)
+    }
+
+    /// Counts work that the host has given to an agent. No policy observes its outcome.
+    pub(crate) fn count_own_choice(&mut self, agent: AgentId) -> Option<ChoiceToken> {
+        let slot = self.table.slot_of(agent)?;
+        self.count(slot, 1);
+        // Marks start at 1.
+        Some(ChoiceToken { slot, by: 0, also: None })
     }
 
     fn count(&mut self, slot: Slot, change: i64) {
@@ -411,26 +434,15 @@ impl Pool {
 
     /// Closes a choice. Each version that knows the choice observes its outcome once.
     pub fn close(&mut self, decided: ChoiceToken, latency_us: u64, outcome: Outcome) {
-        self.close_stream(decided, latency_us, latency_us, outcome);
+        self.close_with(decided, Observation::new(decided.slot, latency_us, outcome));
     }
 
-    /// Like [`Self::close`], for work that went on after its first byte.
-    pub fn close_stream(
-        &mut self,
-        decided: ChoiceToken,
-        latency_us: u64,
-        duration_us: u64,
-        outcome: Outcome,
-    ) {
+    /// Like [`Self::close`], with all that is known of the outcome. The slot is that of the token.
+    pub(crate) fn close_with(&mut self, decided: ChoiceToken, ended: Observation) {
         self.count(decided.slot, -1);
         for version in &mut self.versions {
             if version.knows_of(&decided) {
-                version.router.learn(Observation {
-                    slot: decided.slot,
-                    latency_us,
-                    duration_us,
-                    outcome,
-                });
+                version.router.learn(Observation { slot: decided.slot, ..ended });
             }
         }
     }

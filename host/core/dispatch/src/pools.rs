@@ -14,6 +14,7 @@ use std::time::Duration;
 use quorate_policy::Snapshot;
 use quorate_types::{Digest, Requirements, Time};
 
+use crate::departures::Departures;
 use crate::policy_loader::{GuardedPolicy, PolicyRef, PolicySource};
 use crate::pool::Pool;
 use crate::registry::Cursor;
@@ -63,6 +64,7 @@ pub struct CachedPool {
     pub scope: ScopeId,
     /// The position in the registry, and the revision of the ejections, that the table reflects.
     pub(crate) seen: Option<(Cursor, u64)>,
+    pub(crate) departures: Departures,
     wanted: Arc<Requirements>,
     state: State,
     /// The revision of the versions that the pool uses.
@@ -235,6 +237,7 @@ impl Pools {
             pool: create(versions),
             scope,
             seen: None,
+            departures: Departures::default(),
             wanted: Arc::clone(wanted),
             state: State::Open { is_used: false },
             versions_revision: self.versions_revision,
@@ -305,7 +308,11 @@ impl Pools {
 
     /// Returns the pool that made a pick, unless it was evicted. The pool may be parked.
     pub fn of(&mut self, id: PoolId) -> Option<&mut Pool> {
-        self.pools.get_mut(&id).map(|cached| &mut cached.pool)
+        self.cached(id).map(|cached| &mut cached.pool)
+    }
+
+    pub(crate) fn cached(&mut self, id: PoolId) -> Option<&mut CachedPool> {
+        self.pools.get_mut(&id)
     }
 }
 

@@ -36,6 +36,7 @@ struct Record {
     endpoints: Vec<(EndpointSnapshot, RecordedEndpoint)>,
     inputs: WorkInputs,
     entry_labels: Labels,
+    attributes: Labels,
     epoch: PolicyEpoch,
     chosen: AgentId,
     ended: Option<FinishedAttempt>,
@@ -179,8 +180,9 @@ impl Record {
         });
 
         // Headers can be private and hashes take time, so only those that a policy reads are kept.
-        let mut inputs = work.inputs(pool.inputs().max_by_key(|inputs| inputs.prefix_blocks));
-        inputs.headers = pool.inputs().flat_map(|it| it.select_headers(work.headers)).collect();
+        let hashing = pool.inputs().max_by_key(|inputs| inputs.prefix_blocks);
+        let mut inputs = work.shown(hashing.map(Arc::as_ref)).inputs;
+        inputs.headers = pool.inputs().flat_map(|it| it.select_headers(work.headers())).collect();
         inputs.labels =
             work.all_labels().map(|(name, value)| (name.into(), value.into())).collect();
 
@@ -190,6 +192,7 @@ impl Record {
             endpoints: endpoints.collect(),
             inputs,
             entry_labels: table.home_labels().clone(),
+            attributes: pool.inputs().flat_map(|it| work.recorded_attributes(it)).collect(),
             epoch: choice.epoch,
             chosen,
             ended: None,
@@ -199,6 +202,7 @@ impl Record {
     /// The record's size, in table entries.
     fn rows(&self) -> usize {
         let texts = self.inputs.labels.iter().chain(&self.inputs.headers).chain(&self.entry_labels);
+        let texts = texts.chain(&self.attributes);
         let text_bytes: usize = texts.map(|(name, value)| name.len() + value.len() + 48).sum();
         self.endpoints.len() + (text_bytes + 8 * self.inputs.prefix.len()) / 72
     }
@@ -220,6 +224,7 @@ impl Record {
         detailed.inputs.clone_from(&self.inputs);
         detailed.details = details;
         detailed.entry_labels.clone_from(&self.entry_labels);
+        detailed.attributes.clone_from(&self.attributes);
         detailed
     }
 }

@@ -8,7 +8,12 @@
 //!
 //! A *parked* router has given up its instance, and keeps the instance's saved state instead.
 
-use quorate_policy::{Descriptor, Feature, Inputs, Observation, Outcome, Slot, Snapshot, Work};
+use std::sync::Arc;
+
+use quorate_policy::{
+    Decision, Descriptor, Fault, Feature, Inputs, Observation, Outcome, Slot, Snapshot,
+};
+use quorate_types::routing::Rejection;
 
 use crate::endpoints::Endpoints;
 use crate::policy_loader::GuardedPolicy;
@@ -23,6 +28,27 @@ pub struct Pick {
     pub fallback: bool,
     /// Whether the component failed on this request. A failed batch counts only for its first pick.
     pub failed: bool,
+}
+
+/// An answer that names no endpoint.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NoPick {
+    /// What the work is to do instead.
+    pub reason: NoPickReason,
+    /// Whether the component failed on this request, or since the one before it.
+    pub failed: bool,
+}
+
+/// Why a policy has named no endpoint.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum NoPickReason {
+    /// The table is empty, the router is parked, or the policy wants the work to wait.
+    #[default]
+    Declined,
+    /// The policy ends the work.
+    Rejected(Box<Rejection>),
+    /// The policy has no instance, and must not be replaced by its fallback.
+    Unavailable,
 }
 
 /// Observations are buffered up to this count, or until the next batch.
@@ -91,7 +117,7 @@ pub struct Router {
     /// The policy's descriptor, cached when the instance was opened.
     descriptor: Descriptor,
     /// The optional inputs, if the policy reads details.
-    inputs: Option<Inputs>,
+    inputs: Option<Arc<Inputs>>,
     batch: u32,
     /// Leased picks in reverse order.
     leased: Vec<Slot>,
@@ -114,7 +140,7 @@ impl Router {
     /// Creates a router over `table` that leases `batch` picks at a time (at least 1).
     pub fn new(mut policy: Box<dyn GuardedPolicy>, batch: u32, table: &Endpoints) -> Self {
         let descriptor = policy.balancer().describe().clone();
-        let inputs = policy.balancer().inputs().cloned();
+        let inputs = policy.balancer().inputs().cloned().map(Arc::new);
         let mut router = Self {
             instance: Instance::Open(policy),
             counts: Outdated::new(COUNTED, &descriptor),
@@ -144,7 +170,7 @@ impl Router {
     }
 
     /// The optional inputs, if the policy reads details.
-    pub const fn inputs(&self) -> Option<&Inputs> {
+    pub const fn inputs(&self) -> Option<&Arc<Inputs>> {
         self.inputs.as_ref()
     }
 
@@ -190,42 +216,61 @@ impl Router {
         self.counts.add(slot, table);
     }
 
-    /// Picks an endpoint, or `None` if the table is empty, the router is parked, or the policy
-    /// declines. `passed` counts the picks for this attempt that were of no use, and offsets the
-    /// key of a policy that cannot be told which slots to skip. The caller counts the pick in the
-    /// table if it uses the pick.
+    /// Picks an endpoint. `passed` counts the picks for this attempt that were of no use, and
+    /// offsets the key of a policy that cannot be told which slots to skip. The caller counts the
+    /// pick in the table if it uses the pick.
+    ///
+    /// # Errors
+    /// The reason why there is no pick.
     #[inline]
-    pub fn pick(&mut self, work: &WorkItem<'_>, passed: u64, table: &Endpoints) -> Option<Pick> {
+    pub fn pick(
+        &mut self,
+        work: &WorkItem<'_>,
+        passed: u64,
+        table: &Endpoints,
+    ) -> Result<Pick, NoPick> {
         let is_ordinary = work.key.is_none() && work.cost.is_none() && self.inputs.is_none();
         if !is_ordinary || self.descriptor.batch_max == 1 {
             return self.pick_alone(work, passed, table);
         }
 
         let failed = self.leased.is_empty() && self.lease(table);
-        let slot = self.leased.pop()?;
-        Some(Pick { slot, fallback: self.leased_by_fallback, failed })
+        let slot = self.leased.pop().ok_or_else(NoPick::default)?;
+        Ok(Pick { slot, fallback: self.leased_by_fallback, failed })
     }
 
     /// Asks the policy about this very work. Leased picks stay valid for other work.
-    fn pick_alone(&mut self, work: &WorkItem<'_>, passed: u64, table: &Endpoints) -> Option<Pick> {
+    fn pick_alone(
+        &mut self,
+        work: &WorkItem<'_>,
+        passed: u64,
+        table: &Endpoints,
+    ) -> Result<Pick, NoPick> {
         if !self.catch_up(table) {
-            return None;
+            return Err(NoPick::default());
         }
-        let Instance::Open(policy) = &mut self.instance else { return None };
+        let Instance::Open(policy) = &mut self.instance else { return Err(NoPick::default()) };
 
         let key = work.key.or(work.rollout_key).map_or(self.key, |key| key.wrapping_add(passed));
         self.key = self.key.wrapping_add(1);
-        let inputs = work.inputs(self.inputs.as_ref());
-        let picked =
-            policy.balancer().choose(key, &Work { kind: work.kind, inputs, skip: work.skip });
-        let slot = picked.unwrap_or_else(|fault| {
-            let policy = &self.descriptor.name;
-            tracing::warn!(policy, %fault, "the policy failed to pick an endpoint");
-            None
-        })?;
+        let decision = policy.balancer().decide(key, &work.shown(self.inputs.as_deref()));
+        let failed = policy.failed();
 
-        self.counts.add(slot, table);
-        Some(Pick { slot, fallback: policy.fell_back(), failed: policy.failed() })
+        let reason = match decision {
+            Ok(Decision::Endpoint(slot)) => {
+                self.counts.add(slot, table);
+                return Ok(Pick { slot, fallback: policy.fell_back(), failed });
+            }
+            Ok(Decision::Wait) => NoPickReason::Declined,
+            Ok(Decision::Reject(rejection)) => NoPickReason::Rejected(Box::new(rejection)),
+            Err(Fault::Unavailable(_)) => NoPickReason::Unavailable,
+            Err(fault) => {
+                let policy = &self.descriptor.name;
+                tracing::warn!(policy, %fault, "the policy failed to pick an endpoint");
+                NoPickReason::Declined
+            }
+        };
+        Err(NoPick { reason, failed })
     }
 
     /// Tells the policy what has changed since its last pick. Returns whether it can pick.

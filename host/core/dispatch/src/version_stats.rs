@@ -105,6 +105,16 @@ impl StatsByVersion {
         self.table.entry(epoch).or_default();
     }
 
+    /// Records a call that got a 4xx status, which is no error and has no latency to compare.
+    pub(crate) fn turned_away(&mut self, epoch: PolicyEpoch, is_refused: bool) {
+        let Some(stats) = self.table.get_mut(&epoch) else { return };
+        stats.calls += 1;
+        stats.refused += u64::from(is_refused);
+        if stats.calls >= CALLS_MAX {
+            stats.decay();
+        }
+    }
+
     /// Records the end of a call with this key that version `epoch` routed.
     pub(crate) fn ended(&mut self, epoch: PolicyEpoch, key: u64, took_us: u64, outcome: Outcome) {
         let failed = u64::from(outcome != Outcome::Ok);

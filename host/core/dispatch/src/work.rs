@@ -1,11 +1,20 @@
 //! One attempt of a call or task, as a router sees it. It borrows from the work, and a policy's
 //! inputs are copied out only if the policy asks for them.
 
-use quorate_policy::{Inputs, Slot};
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use quorate_policy::inputs::{CALLER, METHOD, PATH};
+use quorate_policy::{BodyFields, Inputs, Slot, Work};
 use quorate_types::Time;
+use quorate_types::member::Labels;
+use quorate_types::passthrough::RequestHead;
 use quorate_types::replay::WorkKind;
 use quorate_types::routing::WorkInputs;
 use quorate_types::task::LABEL_FAIRNESS_KEY;
+
+/// A call's body, as it was parsed for the policies with these inputs.
+pub type ParsedBody = (Arc<Inputs>, BodyFields);
 
 /// The work that needs an agent.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,10 +38,14 @@ pub struct WorkItem<'a> {
     pub labels: &'a [(Box<str>, Box<str>)],
     /// A task's fairness key, which policies see as a label.
     pub fairness_key: Option<&'a str>,
-    /// The headers of an HTTP request.
-    pub headers: &'a [(String, String)],
+    /// The head of an HTTP request.
+    pub http: Option<&'a RequestHead>,
+    /// The name of the token that sent a call.
+    pub caller: Option<&'a str>,
     /// The input, as far as this node holds it in memory.
     pub input: &'a [u8],
+    /// The parsed forms of a call's body. A task's input is small, and is parsed at each pick.
+    pub parsed: &'a [ParsedBody],
     /// The slots that must not be picked.
     pub skip: &'a [Slot],
     /// The current time.
@@ -45,8 +58,39 @@ impl<'a> WorkItem<'a> {
         own.chain(self.fairness_key.map(|key| (LABEL_FAIRNESS_KEY, key)))
     }
 
+    pub(crate) fn headers(&self) -> &'a [(String, String)] {
+        self.http.map_or(&[], |head| &head.headers)
+    }
+
+    fn body_fields(&self, wanted: &Inputs) -> Cow<'a, BodyFields> {
+        match self.parsed.iter().find(|(inputs, _fields)| **inputs == *wanted) {
+            Some((_inputs, fields)) => Cow::Borrowed(fields),
+            None if wanted.reads_json() && self.kind == WorkKind::Task => {
+                Cow::Owned(BodyFields::read(wanted, self.input))
+            }
+            None => Cow::Owned(BodyFields::default()),
+        }
+    }
+
+    fn attributes(&self, wanted: &Inputs, body: &BodyFields) -> Labels {
+        let value = |name: &str| match name {
+            METHOD => Some(self.http?.method.clone()),
+            PATH => Some(self.http?.path.clone()),
+            CALLER => self.caller.map(str::to_owned),
+            _in_body => body.attributes.get(name).cloned(),
+        };
+        wanted.attributes.iter().filter_map(|name| Some((name.clone(), value(name)?))).collect()
+    }
+
+    /// The attributes of a policy that may be kept with its decision.
+    pub(crate) fn recorded_attributes(&self, wanted: &Inputs) -> Labels {
+        let mut attributes = self.attributes(wanted, &self.body_fields(wanted));
+        attributes.retain(|name, _value| wanted.may_record(name));
+        attributes
+    }
+
     /// The facts that a policy with these optional inputs is shown.
-    pub(crate) fn inputs(&self, wanted: Option<&Inputs>) -> WorkInputs {
+    pub(crate) fn shown(&self, wanted: Option<&Inputs>) -> Work<'a> {
         let plain = WorkInputs {
             key: self.key,
             cost: self.cost,
@@ -56,14 +100,16 @@ impl<'a> WorkItem<'a> {
             now_ms: self.now.as_millis(),
             ..WorkInputs::default()
         };
-        let Some(wanted) = wanted else { return plain };
+        let mut work =
+            Work { kind: self.kind, inputs: plain, attributes: Labels::new(), skip: self.skip };
+        let Some(wanted) = wanted else { return work };
 
-        WorkInputs {
-            labels: wanted.select_labels(self.all_labels()),
-            headers: wanted.select_headers(self.headers),
-            prefix: wanted.prefix_of(self.input),
-            block_bytes: wanted.block_bytes,
-            ..plain
-        }
+        let body = self.body_fields(wanted);
+        work.attributes = self.attributes(wanted, &body);
+        work.inputs.labels = wanted.select_labels(self.all_labels());
+        work.inputs.headers = wanted.select_headers(self.headers());
+        work.inputs.prefix = body.prefix.clone().unwrap_or_else(|| wanted.prefix_of(self.input));
+        work.inputs.block_bytes = wanted.block_bytes;
+        work
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_dispatch::{BodyToParse, ParsedBody};
 use quorate_ledger::{ArchiveRead, ColdRead, Ledger, Outcome, ShardCommand, Views};
 use quorate_policy::Snapshot;
 use quorate_signing::secret_cipher::SecretKeys;
@@ -378,6 +379,8 @@ pub enum Input {
     ArchiveRead(Ticket, Result<Views, RequestError>),
     /// The result of `Effect::ReadSession`: the read with its parts loaded.
     SessionRead(Ticket, Result<Box<ColdRead>, RequestError>),
+    /// The result of `Effect::ParseBody`.
+    BodyParsed(CallId, ParsedBody),
     /// The packs of which this server cannot get a valid copy have changed.
     UnreadablePacks(Vec<Digest>),
     /// The node is about to stop, so it must shed its work.
@@ -428,6 +431,8 @@ pub enum Effect {
     ReadArchive(Ticket, ArchiveRead),
     /// Load the parts of a session that are on disk, and report `Input::SessionRead`.
     ReadSession(Ticket, Box<ColdRead>),
+    /// Parse a call's body on another thread, and report `Input::BodyParsed`.
+    ParseBody(CallId, BodyToParse),
     /// Stop the node for this reason.
     Stop(String),
     /// Delete these unreferenced blobs, unless they were stored again since `Input::UnusedBlobs`.

@@ -111,6 +111,7 @@ impl Kernel {
             }),
             Input::Call { id, spec } => self.run(now, |s, cx| on_call(s, cx, id, *spec)),
             Input::CancelCall(id) => self.run(now, |s, cx| s.routing.cancel(cx, id)),
+            Input::BodyParsed(id, body) => self.run(now, |s, cx| s.routing.on_parsed(cx, id, body)),
             Input::CallRead(id, bytes) => self.subsystems.routing.on_read(id, bytes),
             Input::Subscribe { id, topic, timeout } => {
                 self.run(now, |s, cx| s.streams.subscribe(cx, id, *topic, timeout));

@@ -1,6 +1,6 @@
 //! The kernel's metrics, with their names and help texts.
 
-use quorate_dispatch::{Failures, VersionTotals};
+use quorate_dispatch::{Failures, Traffic, VersionTotals};
 use quorate_types::{GroupId, PolicyEpoch};
 
 use crate::context::NodeState;
@@ -29,6 +29,8 @@ pub struct KernelMetrics {
     by_version: Vec<(PolicyEpoch, VersionTotals)>,
     /// This node's wall clock minus the voters' time, once a majority of them has agreed on one.
     pub clock_skew_ms: Option<i64>,
+    /// The HTTP requests that this node has routed.
+    pub traffic: Traffic,
 }
 
 const UNLABELLED: [(&str, &str); 22] = [
@@ -106,7 +108,8 @@ impl KernelMetrics {
             u64::from(state.disk.slow),
         ];
         let by_version = calls.version_stats.totals().into_iter().collect();
-        Self { unlabelled, by_version, clock_skew_ms: state.clock.skew_ms() }
+        let traffic = calls.traffic.clone();
+        Self { unlabelled, by_version, clock_skew_ms: state.clock.skew_ms(), traffic }
     }
 
     /// Lists all samples. Samples of the same metric are adjacent.

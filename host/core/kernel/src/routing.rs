@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_dispatch::{
-    CallCtx, CallEffect, Calls, Candidate, Choice, Delivery, Entry, PerScope, Recorder, Registry,
-    ScopeId, Scopes, Versions,
+    CallCtx, CallEffect, Calls, Candidate, Choice, Delivery, Entry, ParsedBody, PerScope, Recorder,
+    Registry, ScopeId, Scopes, Versions,
 };
 use quorate_ledger::{Agent, AgentFeed, Tag};
 use quorate_policy::Snapshot;
@@ -106,6 +106,10 @@ impl Routing {
 
     pub(crate) fn start(&mut self, cx: &mut Ctx<'_>, id: CallId, spec: CallSpec) {
         self.calls.start(cx.now.mono, id, spec, &mut call_ctx(cx, &self.registry));
+    }
+
+    pub(crate) fn on_parsed(&mut self, cx: &mut Ctx<'_>, id: CallId, body: ParsedBody) {
+        self.calls.on_parsed(cx.now.mono, id, body, &mut call_ctx(cx, &self.registry));
     }
 
     pub(crate) fn cancel(&mut self, cx: &mut Ctx<'_>, id: CallId) {

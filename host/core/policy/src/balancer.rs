@@ -5,7 +5,7 @@
 //! trait, so routers treat them alike.
 
 use quorate_types::member::Labels;
-use quorate_types::routing::EndpointDetails;
+use quorate_types::routing::{EndpointDetails, Rejection};
 use serde::{Deserialize, Serialize};
 
 use crate::inputs::{Inputs, Work};
@@ -33,7 +33,7 @@ pub enum Feature {
     Local,
     /// A hash of the agent's namespace and name, equal on all nodes and across restarts.
     Id,
-    /// Work in flight from all nodes: the larger of the gossiped count and `InFlight`.
+    /// Work in flight from all nodes: `InFlight`, and the other nodes' part of the gossiped count.
     TotalInFlight,
 }
 
@@ -96,7 +96,7 @@ pub enum Outcome {
     Error,
     /// The endpoint did not answer in time.
     Timeout,
-    /// The endpoint had no capacity.
+    /// The endpoint had no capacity, or answered with a 4xx status.
     Refused,
     /// The pick was never used (a leased batch became void).
     Unused,
@@ -114,12 +114,47 @@ pub struct Observation {
     pub duration_us: u64,
     /// The pick's outcome.
     pub outcome: Outcome,
+    /// The status of an HTTP response.
+    pub status: Option<u16>,
+    /// The pause that this response asks for.
+    pub retry_after_ms: Option<u32>,
 }
 
 impl Observation {
     /// Reports work whose latency is its duration.
     pub const fn new(slot: Slot, latency_us: u64, outcome: Outcome) -> Self {
-        Self { slot, latency_us, duration_us: latency_us, outcome }
+        Self {
+            slot,
+            latency_us,
+            duration_us: latency_us,
+            outcome,
+            status: None,
+            retry_after_ms: None,
+        }
+    }
+}
+
+/// A policy's answer for one attempt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// Send the work to this slot.
+    Endpoint(Slot),
+    /// Send it nowhere yet.
+    Wait,
+    /// End the call with an error.
+    Reject(Rejection),
+}
+
+impl Decision {
+    /// The chosen slot, if there is one.
+    pub const fn slot(&self) -> Option<Slot> {
+        if let Self::Endpoint(slot) = self { Some(*slot) } else { None }
+    }
+}
+
+impl From<Option<Slot>> for Decision {
+    fn from(slot: Option<Slot>) -> Self {
+        slot.map_or(Self::Wait, Self::Endpoint)
     }
 }
 
@@ -186,9 +221,14 @@ pub trait Balancer: Send {
     /// Sets the labels of the node that receives the calls.
     fn set_entry_labels(&mut self, _labels: &Labels) {}
 
-    /// Picks a slot for one attempt. A policy that reads no details gets only `key` and the cost.
+    /// Decides on one attempt. A policy that reads no details gets only `key` and the cost.
+    fn decide(&mut self, key: u64, work: &Work<'_>) -> Result<Decision, Fault> {
+        self.pick(key, work.inputs.cost.unwrap_or(1)).map(Decision::from)
+    }
+
+    /// Like [`Self::decide`], for a caller to which a rejection is the same as a wait.
     fn choose(&mut self, key: u64, work: &Work<'_>) -> Result<Option<Slot>, Fault> {
-        self.pick(key, work.inputs.cost.unwrap_or(1))
+        Ok(self.decide(key, work)?.slot())
     }
 
     /// Appends `count` picks to `out`, as if `pick` were called for `first_key`, `first_key + 1`,

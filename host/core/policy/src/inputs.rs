@@ -5,11 +5,21 @@ use quorate_types::replay::WorkKind;
 use quorate_types::routing::{PREFIX_BYTES_MAX, WorkInputs};
 
 use crate::balancer::{Fault, Slot};
+use crate::body;
 
-/// The most labels, and the most headers, that a policy can name.
+/// The most entries in each list of a policy's inputs.
 const NAMES_MAX: usize = 32;
 /// The most prefix hashes of one input.
-const BLOCKS_MAX: u32 = 1024;
+const BLOCKS_MAX: u32 = 2048;
+
+/// The attribute that has the method of an HTTP request.
+pub const METHOD: &str = "method";
+/// The attribute that has its path.
+pub const PATH: &str = "path";
+/// The attribute that has the name of the caller's token.
+pub const CALLER: &str = "caller";
+/// The start of an attribute that is a JSON pointer into the input.
+pub const BODY: &str = "body:";
 
 /// The optional inputs that a policy asks for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,10 +30,20 @@ pub struct Inputs {
     pub labels: Vec<String>,
     /// The HTTP headers that it reads, in lower case.
     pub headers: Vec<String>,
+    /// The attributes that it reads.
+    pub attributes: Vec<String>,
+    /// The attributes from the body that may be recorded.
+    pub recorded: Vec<String>,
+    /// JSON pointers to the values that are hashed in place of the input's bytes.
+    pub prefix_fields: Vec<String>,
+    /// The keys that are left out of those values.
+    pub ignored_keys: Vec<String>,
     /// The number of leading blocks of the input to hash.
     pub prefix_blocks: u32,
     /// The size of those blocks.
     pub block_bytes: u32,
+    /// Whether its interface has rejections.
+    pub may_reject: bool,
 }
 
 /// One attempt, for which a policy picks an endpoint.
@@ -33,6 +53,8 @@ pub struct Work<'a> {
     pub kind: WorkKind,
     /// The facts about the attempt.
     pub inputs: WorkInputs,
+    /// The attributes that the policy names.
+    pub attributes: Labels,
     /// The slots that must not be picked.
     pub skip: &'a [Slot],
 }
@@ -45,8 +67,36 @@ impl Inputs {
     pub fn check(&self) -> Result<(), Fault> {
         let Self { prefix_blocks: blocks, block_bytes: bytes, .. } = *self;
         let covered = usize::try_from(u64::from(blocks) * u64::from(bytes)).unwrap_or(usize::MAX);
-        let reason = if self.labels.len().max(self.headers.len()) > NAMES_MAX {
-            format!("a policy can ask for at most {NAMES_MAX} labels, and as many headers")
+        let lists = [
+            &self.labels,
+            &self.headers,
+            &self.attributes,
+            &self.recorded,
+            &self.prefix_fields,
+            &self.ignored_keys,
+        ];
+        let is_known =
+            |name: &str| [METHOD, PATH, CALLER].contains(&name) || name.starts_with(BODY);
+        let mut pointers =
+            self.body_pointers().chain(self.prefix_fields.iter().map(String::as_str));
+
+        let reason = if lists.iter().any(|list| list.len() > NAMES_MAX) {
+            format!(
+                "a policy can ask for at most {NAMES_MAX} labels, and as many headers, attributes \
+                 and fields"
+            )
+        } else if let Some(name) = self.attributes.iter().find(|name| !is_known(name)) {
+            format!(
+                "unknown attribute {name:?}; this node knows `{METHOD}`, `{PATH}`, `{CALLER}` and \
+                 `{BODY}POINTER`, as in `{BODY}/model`"
+            )
+        } else if let Some(name) = self.recorded.iter().find(|it| !self.attributes.contains(it)) {
+            format!("the recorded attribute {name:?} is not among the policy's attributes")
+        } else if let Some(pointer) = pointers.find(|pointer| body::segments(pointer).is_none()) {
+            format!(
+                "{pointer:?} is not a JSON pointer of 1 to {} segments, such as `/model`",
+                body::SEGMENTS_MAX
+            )
         } else if blocks > BLOCKS_MAX || covered > PREFIX_BYTES_MAX || blocks > 0 && bytes == 0 {
             format!(
                 "a policy cannot ask for {blocks} blocks of {bytes} bytes; the limits are \
@@ -56,6 +106,27 @@ impl Inputs {
             return Ok(());
         };
         Err(Fault::Invalid(reason))
+    }
+
+    /// The JSON pointers among the attributes.
+    pub(crate) fn body_pointers(&self) -> impl Iterator<Item = &str> {
+        self.attributes.iter().filter_map(|name| name.strip_prefix(BODY))
+    }
+
+    /// Whether the policy asks for a value in the input.
+    pub fn reads_values(&self) -> bool {
+        self.body_pointers().next().is_some()
+    }
+
+    /// Whether the input must be parsed for this policy.
+    pub fn reads_json(&self) -> bool {
+        let hashes_fields = self.prefix_blocks > 0 && !self.prefix_fields.is_empty();
+        hashes_fields || self.reads_values()
+    }
+
+    /// Whether an attribute's value may be kept with a decision.
+    pub fn may_record(&self, attribute: &str) -> bool {
+        !attribute.starts_with(BODY) || self.recorded.iter().any(|name| name == attribute)
     }
 
     /// Selects the labels that the policy names.
@@ -86,6 +157,20 @@ impl Inputs {
         });
         chained.collect()
     }
+
+    /// Like [`Self::prefix_of`], with a last hash for the rest. Otherwise two short questions
+    /// after one system prompt, or any two after a very long one, would look the same.
+    pub(crate) fn prefix_of_prompt(&self, prompt: &[u8]) -> Vec<u64> {
+        let length = |count: u32| usize::try_from(count).unwrap_or(usize::MAX);
+        let mut hashes = self.prefix_of(prompt);
+        hashes.truncate(length(self.prefix_blocks).saturating_sub(1));
+
+        let rest = &prompt[hashes.len() * length(self.block_bytes)..];
+        if !rest.is_empty() {
+            hashes.push(rest.chunks(8).fold(hashes.last().copied().unwrap_or(0), absorb));
+        }
+        hashes
+    }
 }
 
 /// Mixes up to eight bytes into a hash, with SplitMix64. All nodes must agree on the result. A
@@ -115,9 +200,22 @@ mod tests {
     }
 
     #[test]
+    fn attributes_must_be_known() {
+        let check = |name: &str| Inputs { attributes: vec![name.into()], ..blocks(0, 0) }.check();
+        for name in ["method", "path", "caller", "body:/model", "body:/a~1b/0"] {
+            assert_eq!(check(name), Ok(()));
+        }
+        for name in
+            ["model", "Method", "body:", "body:model", "body:/a~2", "body:/1/2/3/4/5/6/7/8/9"]
+        {
+            assert!(check(name).is_err(), "{name}");
+        }
+    }
+
+    #[test]
     fn prefix_has_limits() {
         assert_eq!(blocks(1024, 256).check(), Ok(()));
-        for inputs in [blocks(1025, 1), blocks(1024, 257), blocks(1, 0), blocks(2, u32::MAX)] {
+        for inputs in [blocks(2049, 1), blocks(1024, 257), blocks(1, 0), blocks(2, u32::MAX)] {
             assert!(inputs.check().is_err(), "{inputs:?}");
         }
     }

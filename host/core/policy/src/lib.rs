@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 
 pub mod balancer;
+pub mod body;
 pub mod builtin;
 pub mod config;
 mod endpoint_table;
@@ -15,6 +16,9 @@ pub mod failure;
 pub mod inputs;
 pub mod native;
 
-pub use balancer::{Balancer, Descriptor, Fault, Feature, Observation, Outcome, Slot, Snapshot};
+pub use balancer::{
+    Balancer, Decision, Descriptor, Fault, Feature, Observation, Outcome, Slot, Snapshot,
+};
+pub use body::BodyFields;
 pub use inputs::{Inputs, Work};
 pub use native::{by_name, open};

@@ -21,7 +21,7 @@ use quorate_kernel::{
     Effect, Kernel, LogFailure, Now, PackSource, Preparation, PreparationError, Ticket, WorkId,
     WorkOrder,
 };
-use quorate_raft::{ProposeError, Raft, ReadError};
+use quorate_raft::{ProposeError, Raft, ReadError, run_blocking};
 use quorate_types::progress::ReadPosition;
 use quorate_types::span::SpanId;
 use quorate_types::{Disk, GroupId, Lane, Network, Time};
@@ -308,6 +308,15 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
                 drop(RT::spawn(async move {
                     let result = session_packs::load(&blobs, *read).await;
                     inputs.push_always(Input::SessionRead(ticket, result.map(Box::new)));
+                }));
+            }
+            Effect::ParseBody(call, body) => {
+                let inputs = self.parts.mailbox.inputs.clone();
+                drop(RT::spawn(async move {
+                    // This fails only if the runtime is stopping.
+                    if let Ok(parsed) = run_blocking::<RT, _>(move || body.parse()).await {
+                        inputs.push_always(Input::BodyParsed(call, parsed));
+                    }
                 }));
             }
             Effect::ClusterEvent(kind) => {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_types::limits::BLOB_BYTES_MAX;
+use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::progress::ReadPosition;
 use quorate_types::{Payload, RequestError};
 use wasmtime::{Store, TypedFunc};
@@ -122,7 +123,12 @@ async fn read_input(
     buffer: &mut Buffer,
 ) -> Result<Bytes, AgentFault> {
     let digest = match input {
-        Payload::Inline(bytes) => return Ok(bytes.clone()),
+        Payload::Inline(bytes) if bytes.len() <= CALL_BYTES_MAX => return Ok(bytes.clone()),
+        // A streamed body counts like the blob that it replaces.
+        Payload::Inline(bytes) => {
+            buffer.reserve(bytes.len()).map_err(|_full| AgentFault::OutOfMemory)?;
+            return Ok(bytes.clone());
+        }
         Payload::Blob { digest, .. } => *digest,
     };
     let failed = |error: RequestError| {

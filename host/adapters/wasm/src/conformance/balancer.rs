@@ -282,11 +282,12 @@ impl Trial<'_, BalancerWorld> {
 }
 
 fn describe_inputs(inputs: &Inputs) -> String {
-    let Inputs { metrics, labels, headers, prefix_blocks, block_bytes } = inputs;
+    let Inputs { metrics, labels, headers, attributes, prefix_blocks, block_bytes, .. } = inputs;
     let mut parts = vec!["the endpoints' names, labels and load".to_owned()];
     parts.extend(metrics.then(|| "metrics".to_owned()));
     parts.extend(labels.iter().map(|name| format!("the label `{name}`")));
     parts.extend(headers.iter().map(|name| format!("the header `{name}`")));
+    parts.extend(attributes.iter().map(|name| format!("the attribute `{name}`")));
     if *prefix_blocks > 0 {
         parts.push(format!("hashes of {prefix_blocks} blocks of {block_bytes} bytes"));
     }

@@ -11,11 +11,12 @@ use std::path::{Path, PathBuf};
 use wit_parser::{Function, Resolve, Type, TypeDefKind, TypeId, WorldItem, WorldKey};
 
 /// In dependency order.
-const PACKAGES: [&str; 13] = [
+const PACKAGES: [&str; 14] = [
     "common",
     "host",
     "balancer",
     "balancer-0.2.0",
+    "balancer-0.3.0",
     "agent",
     "cluster",
     "actions",

@@ -1,13 +1,15 @@
 //! Abstracts over versions of the policy ABIs. Each supported version has generated bindings and
 //! an adapter that converts to the types of [`quorate_policy`].
 
+mod detailed;
 mod failure_v0_0;
 mod failure_v0_1;
 mod v0_1;
 mod v0_2;
+mod v0_3;
 
 use quorate_policy::failure::{Action, Failure, HeartbeatStats, Successes};
-use quorate_policy::{Fault, Inputs, Observation, Slot, Snapshot, Work};
+use quorate_policy::{Decision, Fault, Inputs, Observation, Slot, Snapshot, Work};
 use quorate_types::member::Labels;
 use quorate_types::routing::EndpointDetails;
 use wasmtime::Store;
@@ -99,12 +101,12 @@ pub(crate) trait DetailedAbi {
     /// fuel of `send_changes`. Returns `None` once the guest is up to date.
     fn stage_changes(&mut self) -> Option<usize>;
     fn send_changes(&mut self, store: &mut GuestStore, pool: ResourceAny) -> wasmtime::Result<()>;
-    fn choose(
+    fn decide(
         &mut self,
         store: &mut GuestStore,
         pool: ResourceAny,
         work: &Work<'_>,
-    ) -> wasmtime::Result<Option<Slot>>;
+    ) -> wasmtime::Result<Decision>;
 }
 
 pub(crate) trait FailureAbi: Lifecycle {
@@ -149,6 +151,7 @@ pub(crate) struct AbiVersion<A: ?Sized> {
 pub(crate) const BALANCER_VERSIONS: &[AbiVersion<dyn BalancerAbi>] = &[
     AbiVersion { export: "quorate:balancer/balancing@0.1.0", fit: v0_1::fit },
     AbiVersion { export: "quorate:balancer/balancing@0.2.0", fit: v0_2::fit },
+    AbiVersion { export: "quorate:balancer/balancing@0.3.0", fit: v0_3::fit },
 ];
 
 pub(crate) const FAILURE_VERSIONS: &[AbiVersion<dyn FailureAbi>] = &[

@@ -3,10 +3,10 @@
 //! A pick does not allocate. Every result is validated against the pool's slots.
 
 use quorate_policy::{
-    Balancer, Descriptor, Fault, Feature, Inputs, Observation, Slot, Snapshot, Work,
+    Balancer, Decision, Descriptor, Fault, Feature, Inputs, Observation, Slot, Snapshot, Work,
 };
 use quorate_types::member::Labels;
-use quorate_types::routing::{EndpointDetails, WorkInputs};
+use quorate_types::routing::{EndpointDetails, Rejection, WorkInputs};
 
 use crate::policy::abi::{AbiVersion, BALANCER_VERSIONS, BalancerAbi};
 use crate::policy::fallback::native::BalancerFallback;
@@ -74,24 +74,28 @@ impl ComponentBalancer {
     /// Returns the items for which a policy that reads details gets fuel in a pick.
     pub(crate) fn items_of_pick(&self, work: &Work<'_>) -> usize {
         let WorkInputs { labels, headers, prefix, .. } = &work.inputs;
-        4 * (labels.len() + headers.len()) + prefix.len() + work.skip.len() + self.state.len()
+        let texts = labels.len() + headers.len() + work.attributes.len();
+        4 * texts + prefix.len() + work.skip.len() + self.state.len()
     }
 
     /// Asks a policy that reads details, which may decline all endpoints.
-    fn choose_with_details(&mut self, work: &Work<'_>) -> Result<Option<Slot>, Fault> {
+    fn decide_with_details(&mut self, work: &Work<'_>) -> Result<Decision, Fault> {
         self.send_changes()?;
 
         let fuel = self.limits.fuel_for_items(self.items_of_pick(work));
-        let picked = self.enter(fuel, |guest, store, pool| {
-            guest.detailed().map_or(Ok(None), |guest| guest.choose(store, pool, work))
+        let decision = self.enter(fuel, |guest, store, pool| {
+            guest.detailed().map_or(Ok(Decision::Wait), |guest| guest.decide(store, pool, work))
         })?;
 
-        match picked {
-            None => Ok(None),
-            Some(slot) if work.skip.contains(&slot) => {
+        match decision {
+            Decision::Endpoint(slot) if work.skip.contains(&slot) => {
                 Err(self.illegal(format!("the policy picked slot {slot}, which is in `skip`")))
             }
-            Some(_) => self.check(picked),
+            Decision::Endpoint(slot) => self.check(Some(slot)).map(Decision::from),
+            Decision::Reject(Rejection { status: status @ (..400 | 600..), .. }) => {
+                Err(self.illegal(format!("a rejection's status is from 400 to 599, not {status}")))
+            }
+            Decision::Wait | Decision::Reject(_) => Ok(decision),
         }
     }
 
@@ -143,7 +147,7 @@ impl Balancer for ComponentBalancer {
     fn pick(&mut self, key: u64, cost: u32) -> Result<Option<Slot>, Fault> {
         if self.inputs().is_some() {
             let inputs = WorkInputs { key: Some(key), cost: Some(cost), ..WorkInputs::default() };
-            return self.choose_with_details(&Work { inputs, ..Work::default() });
+            return self.choose(key, &Work { inputs, ..Work::default() });
         }
 
         let fuel = self.fuel_for_picks(1);
@@ -167,10 +171,10 @@ impl Balancer for ComponentBalancer {
         }
     }
 
-    fn choose(&mut self, key: u64, work: &Work<'_>) -> Result<Option<Slot>, Fault> {
+    fn decide(&mut self, key: u64, work: &Work<'_>) -> Result<Decision, Fault> {
         match self.inputs() {
-            Some(_inputs) => self.choose_with_details(work),
-            None => self.pick(key, work.inputs.cost.unwrap_or(1)),
+            Some(_inputs) => self.decide_with_details(work),
+            None => self.pick(key, work.inputs.cost.unwrap_or(1)).map(Decision::from),
         }
     }
 

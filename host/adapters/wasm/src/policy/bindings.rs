@@ -14,6 +14,13 @@ pub(crate) mod policy_v0_2 {
     });
 }
 
+pub(crate) mod policy_v0_3 {
+    wasmtime::component::bindgen!({
+        world: "quorate:balancer/policy",
+        path: ["../../../wit/common", "../../../wit/balancer-0.3.0"],
+    });
+}
+
 pub(crate) mod failure_v0_0 {
     wasmtime::component::bindgen!({
         world: "quorate:failure/failure-policy",

@@ -6,13 +6,14 @@
 //!
 //! Policies have no clock, so backoff is counted in decisions. The first failure restarts the
 //! component immediately, and each further failure waits four times as long. A long run of
-//! successes resets the backoff.
+//! successes resets the backoff. A balancer can do without a fallback; see `rejecting`.
 
 mod backoff;
 mod balancer;
 mod counters;
 mod failure;
 pub(super) mod native;
+mod rejecting;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,6 +27,7 @@ use crate::policy::host::PolicyComponent;
 use crate::policy::instance::PolicyInstance;
 use crate::policy::world::World;
 use backoff::Backoff;
+use rejecting::Rejecting;
 
 pub use counters::{GuardCounters, GuardCounts};
 
@@ -43,6 +45,8 @@ pub struct Guarded<W: World> {
     live: Option<PolicyInstance<W>>,
     fallback: W::Fallback,
     backoff: Backoff,
+    /// Set if the fallback must never decide.
+    rejecting: Option<Rejecting>,
     counters: Arc<GuardCounters>,
     report: Box<dyn Fn(&Fault) + Send>,
     last_fault: Option<Fault>,
@@ -86,6 +90,7 @@ impl<W: World> Guarded<W> {
             live: Some(live),
             fallback: W::Fallback::default(),
             backoff: Backoff::default(),
+            rejecting: None,
             counters: Arc::default(),
             report: Box::new(|_fault| {}),
             last_fault: None,
@@ -134,7 +139,7 @@ impl<W: World> Guarded<W> {
 
     /// Makes a decision with the component. Returns `None` if the native fallback must make it.
     #[inline]
-    fn decide<R>(
+    fn ask<R>(
         &mut self,
         decisions: u64,
         call: impl FnOnce(&mut PolicyInstance<W>) -> Result<R, Fault>,
@@ -185,6 +190,11 @@ impl<W: World> Guarded<W> {
         W::component_failed(&mut self.fallback);
         (self.report)(fault);
         self.last_fault = Some(fault.clone());
+        if self.rejecting.is_some() {
+            let policy = &self.component.descriptor().name;
+            return tracing::warn!(policy, %fault, ?failure, "policy component failed");
+        }
+
         self.backoff.record_failure();
         tracing::warn!(
             policy = self.component.descriptor().name,

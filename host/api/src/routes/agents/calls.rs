@@ -85,6 +85,7 @@ pub(crate) async fn call(input: &Input) -> ApiResult<CallReply> {
         hints: hints(&params.all("label"), params.one("cost")?)?,
         http: None,
     };
+    spec.set_caller(input.access.actor());
     input.warn_of_capabilities(&spec.capabilities);
     let warning = spec.capabilities.iter().find_map(|name| capability_warning(name));
     let started = Instant::now();
@@ -175,14 +176,14 @@ fn events_of(source: Events, first: CallEvent) -> Response {
             Ok(CallEvent::Done { agent, policy_epoch, attempts }) => {
                 (Ok((None, ReplyEvent::Done(ReplyEnd { agent, policy_epoch, attempts }))), None)
             }
-            Ok(CallEvent::Head { .. }) => (Err(unexpected_head()), None),
+            Ok(CallEvent::Head { .. } | CallEvent::Rejected(_)) => (Err(unexpected_head()), None),
             Err(error) => (Err(error), None),
         })
     });
     (Extension(CallInProgress), sse(events)).into_response()
 }
 
-/// Only the response to an HTTP request has a head.
+/// Only an HTTP request gets a head, or a rejection as an event.
 fn unexpected_head() -> ApiError {
     ApiError::unexpected("a chunk")
 }
@@ -197,8 +198,8 @@ pub(super) struct Events {
 
 impl Events {
     pub(super) fn start(api: &Api, spec: CallSpec, deadline: Instant) -> ApiResult<Self> {
-        // A streamed body has a budget of its own.
-        let bytes = if spec.has_streamed_body() { 0 } else { spec.body.len() };
+        // A larger body has a budget of its own.
+        let bytes = if spec.body.len() > CALL_BYTES_MAX { 0 } else { spec.body.len() };
         Ok(Self {
             until: deadline + GRACE,
             idempotent: spec.idempotent,
@@ -244,7 +245,7 @@ async fn buffered(mut source: Events, first: CallEvent) -> ApiResult {
                 }
                 reply = joined(reply, chunk);
             }
-            CallEvent::Head { .. } => return Err(unexpected_head()),
+            CallEvent::Head { .. } | CallEvent::Rejected(_) => return Err(unexpected_head()),
         }
         event = source.next().await?;
     };
@@ -295,7 +296,9 @@ fn stream_of(source: Events, first: CallEvent) -> Response {
                 add_headers(&mut trailers, (agent, policy_epoch, attempts));
                 Some((Ok::<Frame<Bytes>, io::Error>(Frame::trailers(trailers)), None))
             }
-            Ok(CallEvent::Head { .. }) => Some((Err(abort(&unexpected_head()).await), None)),
+            Ok(CallEvent::Head { .. } | CallEvent::Rejected(_)) => {
+                Some((Err(abort(&unexpected_head()).await), None))
+            }
             Err(error) => Some((Err(abort(&error).await), None)),
         }
     });

@@ -58,7 +58,8 @@ impl InFlight {
         key: Option<String>,
     ) {
         let (api, deadline_ms) = (Arc::clone(&self.api), bounded(spec.deadline_ms));
-        let spec = CallSpec { deadline_ms, key, broadcast: None, http: None, ..spec };
+        let mut spec = CallSpec { deadline_ms, key, broadcast: None, http: None, ..spec };
+        spec.set_caller(self.access.actor());
         let answer = async move { call(&api, spec).await };
         self.spawn(tasks, request, answer, ServerFrame::Called, Urgency::Now).await;
     }
@@ -182,6 +183,7 @@ async fn call(api: &Api, spec: CallSpec) -> Result<CallOutput, RequestError> {
                     body = joined(body, chunk);
                 }
                 CallEvent::Head { .. } => {}
+                CallEvent::Rejected(rejection) => return Err(rejection.into()),
                 CallEvent::Done { agent, policy_epoch, attempts } => {
                     return Ok(CallOutput { body, agent, policy_epoch, attempts });
                 }

@@ -212,6 +212,7 @@ fn work_inputs(record: &DetailedDecision) -> String {
     words.extend(key.map(|key| format!("key={key:016x}")));
     words.extend(cost.map(|cost| format!("cost={cost}")));
     words.extend(pairs("", labels).chain(pairs("header:", headers)));
+    words.extend(pairs("", &record.attributes));
     words.extend(pairs("entry:", &record.entry_labels));
     words.extend((!prefix.is_empty()).then(|| format!("prefix={}x{block_bytes}B", prefix.len())));
     words.join(" ")

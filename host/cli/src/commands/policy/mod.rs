@@ -13,9 +13,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quorate_client::{ClientError, PolicyOptions, PolicySource};
 use quorate_types::plugin::Release;
 use quorate_types::policy_rules::{PolicyRules, RollbackCriteria};
-use quorate_types::policy_slot::{PolicyKind, PolicySlotName, is_scoped};
+use quorate_types::policy_slot::{OnError, PolicyKind, PolicySlotName, is_scoped};
 use quorate_types::problem::ProblemKind;
-use quorate_types::rollout::{RolloutEvent, RolloutView, Stage, Step, share_text};
+use quorate_types::rollout::{Plan, RolloutEvent, RolloutView, Stage, Step, share_text};
 use quorate_types::service::{Consistency, RolloutAction};
 use quorate_types::view::PolicyView;
 use quorate_types::{ErrorCode, PolicyEpoch, Time};
@@ -28,7 +28,7 @@ use super::{Session, consistency};
 use crate::args::policy::{ApplyArgs, PolicyCommand};
 use crate::exit::{Exit, fatal};
 use crate::output::progress::Progress;
-use crate::output::{notice, quote};
+use crate::output::{notice, quote, warn};
 use crate::plugin::project::{is_component, try_component_of};
 use crate::plugin::{self, PluginRef};
 
@@ -160,6 +160,7 @@ impl Session<'_> {
         let builtin =
             if let Some(PolicySource::Builtin(name)) = &source { Some(name.clone()) } else { None };
         let before = self.find_slot(&slot).await?.map(|policy| policy.epoch);
+        self.warn_of_unguarded_calls(&slot, &terms.plan, rules).await;
         let progress = Progress::spinner("uploading and compiling the policy");
         let applied = async {
             if let Some(source) = source {
@@ -192,6 +193,29 @@ impl Session<'_> {
         warn_unready(&policy);
         let epoch = policy.rollout.as_ref().map_or(policy.epoch, |rollout| rollout.epoch);
         self.follow_rollout(&slot, epoch, rules).await
+    }
+
+    /// Warns if calls would be routed by a version that falls back, beside or after one that must not.
+    async fn warn_of_unguarded_calls(&self, slot: &str, plan: &Plan, rules: PolicyRules) {
+        // An earlier release, or a token without the right, only loses the warning.
+        let Ok(policies) = self.client.slot_policies(slot, Consistency::Stale).await else {
+            return;
+        };
+        let was_rejecting = policies.active.is_some_and(|it| it.rules.on_error == OnError::Reject);
+        let shares_calls =
+            !plan.stages.is_empty() || RollbackCriteria::new(plan.limits, rules).compare();
+
+        match (was_rejecting, rules.on_error == OnError::Reject) {
+            (true, false) => warn(
+                "the active version has `--on-error reject`, and this one does not; after a trap, \
+                 round-robin will choose among all agents",
+            ),
+            (false, true) if shares_calls => warn(
+                "the previous policy routes some calls during this rollout, and all after a \
+                 rollback; apply a first version without --canary, --shadow and --rollback-if",
+            ),
+            (true, true) | (false, _) => {}
+        }
     }
 
     /// Explains an unknown built-in name if the cluster stores a plugin with that name.

@@ -18,6 +18,11 @@ pub enum Input {
         /// The header's name.
         name: String,
     },
+    /// An attribute of the request.
+    Attribute {
+        /// The attribute's name.
+        name: String,
+    },
     /// The hashes of the first blocks of the input.
     Prefix {
         /// The size of the blocks that the policy asks for.
@@ -30,7 +35,7 @@ impl Input {
     pub const fn needs_running_policy(&self) -> bool {
         match self {
             Self::AgentDetails => false,
-            Self::Header { .. } | Self::Prefix { .. } => true,
+            Self::Header { .. } | Self::Attribute { .. } | Self::Prefix { .. } => true,
         }
     }
 }
@@ -40,6 +45,7 @@ impl fmt::Display for Input {
         match self {
             Self::AgentDetails => f.write_str("the identities, weights or labels of agents"),
             Self::Header { name } => write!(f, "the header `{name}`"),
+            Self::Attribute { name } => write!(f, "the attribute `{name}`"),
             Self::Prefix { block_bytes } => write!(f, "prefix hashes of {block_bytes}-byte blocks"),
         }
     }
@@ -58,8 +64,8 @@ pub struct Unrecorded {
 #[derive(Default)]
 pub(super) struct Tally {
     lacking: BTreeMap<Input, u64>,
-    /// The headers that any decision has. Where one of them is absent, the request had none.
-    recorded_headers: BTreeSet<Input>,
+    /// The headers and attributes that any decision has. Where one is absent, the request had none.
+    recorded: BTreeSet<Input>,
 }
 
 impl Tally {
@@ -73,10 +79,15 @@ impl Tally {
         }
 
         let Some(wanted) = policy.inputs() else { return };
-        for name in &wanted.headers {
-            let input = Input::Header { name: name.clone() };
-            if record.inputs.headers.contains_key(name) {
-                self.recorded_headers.insert(input);
+        let headers = wanted.headers.iter().map(|name| {
+            (Input::Header { name: name.clone() }, record.inputs.headers.contains_key(name))
+        });
+        let attributes = wanted.attributes.iter().map(|name| {
+            (Input::Attribute { name: name.clone() }, record.attributes.contains_key(name))
+        });
+        for (input, is_recorded) in headers.chain(attributes) {
+            if is_recorded {
+                self.recorded.insert(input);
             } else {
                 count(input);
             }
@@ -86,14 +97,16 @@ impl Tally {
         let whole_blocks = record.inputs.size / u64::from(block_bytes.max(1));
         let recorded =
             if record.inputs.block_bytes == block_bytes { record.inputs.prefix.len() } else { 0 };
-        if (recorded as u64) < whole_blocks.min(wanted.prefix_blocks.into()) {
+        // A prompt is shorter than its body by an unknown amount.
+        let expected = if wanted.prefix_fields.is_empty() { wanted.prefix_blocks } else { 1 };
+        if (recorded as u64) < whole_blocks.min(expected.into()) {
             count(Input::Prefix { block_bytes });
         }
     }
 
     pub(super) fn finish(self) -> Vec<Unrecorded> {
-        let Self { mut lacking, recorded_headers } = self;
-        lacking.retain(|input, _decisions| !recorded_headers.contains(input));
+        let Self { mut lacking, recorded } = self;
+        lacking.retain(|input, _decisions| !recorded.contains(input));
         lacking.into_iter().map(|(input, decisions)| Unrecorded { input, decisions }).collect()
     }
 }

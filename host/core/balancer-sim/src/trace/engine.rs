@@ -213,12 +213,8 @@ impl Engine<'_> {
         let node = &mut self.entries[call.entry];
         let row = &mut node.rows[backend];
         row.in_flight -= 1;
-        let ended = Observation {
-            slot: row.slot,
-            latency_us: first_token_us,
-            duration_us,
-            outcome: Outcome::Ok,
-        };
+        let ended =
+            Observation { duration_us, ..Observation::new(row.slot, first_token_us, Outcome::Ok) };
         node.policy.observe(&[ended])
     }
 

@@ -53,6 +53,10 @@ impl Calls {
             self.waiting.cancel(id);
         }
 
+        if call.refusals.is_arriving() {
+            return self.on_refusal_part(now, id, response, cx);
+        }
+
         call.reply.is_paced |= matches!(response, Delivery::Part(..));
         let lacks_head = call.spec.http.is_some() && !call.reply.has_head;
         match response {
@@ -125,7 +129,15 @@ impl Calls {
         let Some(attempt) = &mut call.current else { return };
         let target = attempt.target;
         let policy_epoch = attempt.epoch;
+        attempt.status = Some(head.status);
+        attempt.retry_after_ms = head.retry_after_ms();
 
+        if head.is_refusal() {
+            return call.refusals.begin(head, (target.agent, policy_epoch), call.attempts);
+        }
+        if attempt.was_resting && head.status < 400 {
+            self.rests.end(target.agent);
+        }
         if head.is_server_error() {
             // The plan ends the probe.
             attempt.target.probe = false;

@@ -162,7 +162,7 @@ impl Calls {
 
         let Some(call) = self.calls.get_mut(&id) else { return };
         if was_busy {
-            call.refused_by.insert(target.agent);
+            call.busy.insert(target.agent);
             self.backlog.on_busy(now, &call.wanted, target.agent);
         } else {
             call.too_late_for.insert(target.agent);
@@ -211,8 +211,15 @@ impl Calls {
         let Next::Retry { after_ms, elsewhere } = next else {
             return self.finish(now, id, Err(error), cx);
         };
+        if let Some(call) = self.calls.get_mut(&id) {
+            call.failed_on.push(target.agent);
+            call.goes_elsewhere = elsewhere;
+        }
+        self.retry(now, id, after_ms, cx);
+    }
+
+    pub(super) fn retry(&mut self, now: Time, id: CallId, after_ms: u32, cx: &mut CallCtx<'_>) {
         self.retried += 1;
-        self.calls.entry(id).and_modify(|call| call.avoid = elsewhere.then_some(target.agent));
         if after_ms == 0 {
             self.route(now, id, cx).ok();
         } else {

@@ -1,28 +1,30 @@
 //! Selects the pool for a call, and an agent from that pool.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use quorate_policy::{Outcome, Slot, Snapshot};
 use quorate_types::passthrough::Passthrough;
 use quorate_types::replay::WorkKind;
 use quorate_types::routing::{PREFIX_BYTES_MAX, hash_key};
+use quorate_types::time::micros;
 use quorate_types::view::CallSpec;
-use quorate_types::{AgentId, CallId, NodeId, PolicyEpoch, Time, TraceId};
+use quorate_types::{AgentId, CallId, NodeId, PolicyEpoch, RequestError, Time, TraceId};
 
 use super::backlog::{Obstacle, PoolQueue};
+use super::selection::{Selection, Selector};
 use super::{Attempt, Call, CallCtx, CallEffect, Calls, Target, negligible_wait};
 use crate::endpoints::Candidate;
-use crate::failure::{FailureControl, Member};
+use crate::failure::Member;
 use crate::policy_loader::{GuardedPolicy, PolicyRef};
 use crate::policy_state::PolicyStates;
-use crate::pool::{Choice, Pool};
-use crate::pools::{CachedPool, PoolId, Pools};
+use crate::pool::Pool;
+use crate::pools::{CachedPool, Pools};
+use crate::router::{NoPick, NoPickReason};
 use crate::scopes::ScopeId;
+use crate::version_stats::StatsByVersion;
 use crate::work::WorkItem;
 
 /// Picks leased from a policy at a time. Small, because each load sample voids them.
-const PICKS_LEASED: u32 = 8;
+pub(super) const PICKS_LEASED: u32 = 8;
 /// Agents that a call tries in one round. In a larger pool, so many refusals mean that it is busy.
 pub(super) const REFUSALS_MAX: usize = 128;
 /// The priority that policies see for a call: the default of tasks.
@@ -33,6 +35,7 @@ const PRIORITY: u8 = 5;
 pub(super) struct RoutingInputs {
     pub(super) key: Option<u64>,
     cost: Option<u32>,
+    caller: Option<String>,
     labels: Vec<(Box<str>, Box<str>)>,
 }
 
@@ -41,19 +44,8 @@ impl RoutingInputs {
         let key = spec.key.take().as_deref().map(hash_key);
         let Some(hints) = spec.hints.take() else { return Self { key, ..Self::default() } };
         let labels = hints.labels.into_iter().map(|(name, value)| (name.into(), value.into()));
-        Self { key, cost: hints.cost, labels: labels.collect() }
+        Self { key, cost: hints.cost, caller: hints.caller, labels: labels.collect() }
     }
-}
-
-/// The result of asking a pool for an agent.
-#[expect(clippy::large_enum_variant, reason = "a box would cost each call an allocation")]
-enum Selection {
-    /// The agent, with the balancer's choice unless the host chose.
-    Agent(Candidate, Option<Choice>),
-    /// The version with this epoch wants none of the agents.
-    Declined(PolicyEpoch),
-    /// The policy insists on agents that are full.
-    ChoicesFull,
 }
 
 impl Calls {
@@ -70,7 +62,7 @@ impl Calls {
             && let Some(call) = self.calls.get_mut(&id)
         {
             // From here on, the queue knows which agents are full.
-            call.refused_by.clear();
+            call.busy.clear();
             self.backlog.push(now, &call.wanted, (id, call.started_at), obstacle);
         }
         sent
@@ -82,7 +74,9 @@ impl Calls {
         id: CallId,
         cx: &mut CallCtx<'_>,
     ) -> Result<(), Obstacle> {
-        let Some(call) = self.calls.get_mut(&id) else { return Ok(()) };
+        let Some(call) = self.calls.get_mut(&id).filter(|call| !call.is_parsing) else {
+            return Ok(());
+        };
         if self.pools.is_loading(now, &call.wanted, cx.source) {
             return Err(Obstacle::PolicyLoading);
         }
@@ -92,37 +86,68 @@ impl Calls {
             |policy: &PolicyRef, saved: Option<&Snapshot>| source.open(policy, seed, saved);
         let found =
             pool_for(now, (&mut self.pools, &mut self.states), self.node, call, cx, instance);
-        let (pool_id, scope, pool) = found.ok_or(Obstacle::NoAgents)?;
+        let &mut CachedPool { id: pool_id, scope, ref mut pool, ref departures, .. } =
+            found.ok_or(Obstacle::NoAgents)?;
 
-        let mut full =
-            self.backlog.get(&call.wanted).map(PoolQueue::full_agents).unwrap_or_default();
-        full.extend(&call.refused_by);
-        let are_all_full = full.len() >= pool.table().members().len()
-            && pool.table().rows().all(|(one, _open)| full.contains(&one.agent));
-        if are_all_full || call.refused_by.len() + call.too_late_for.len() >= REFUSALS_MAX {
+        // Without its fields, the policy would reject the request for good, or route it wrongly.
+        if call.lacks_body_for(now, pool) {
+            let what = "the node's memory for large requests".to_owned();
+            self.finish(now, id, Err(RequestError::Busy { what, retry_after_ms: 1_000 }), cx);
+            return Ok(());
+        }
+        if let Some(unparsed) = call.parse_for(pool) {
+            call.is_parsing = true;
+            self.backlog.remove(&call.wanted, id);
+            self.effects.push_back(CallEffect::Parse(id, unparsed));
+            return Ok(());
+        }
+
+        let queue = self.backlog.get(&call.wanted);
+        let mut busy = queue.map(PoolQueue::full_agents).unwrap_or_default();
+        busy.extend(&call.busy);
+        busy.extend(departures.agents());
+        let are_all_full = busy.len() >= pool.table().members().len()
+            && pool.table().rows().all(|(one, _open)| busy.contains(&one.agent));
+        // A policy that rejects must see each call, or it could not shed load.
+        let may_be_rejected = || {
+            queue.is_none_or(|queue| !queue.contains(id))
+                && pool.inputs_for(&call.work(now, &[])).is_some_and(|it| it.may_reject)
+        };
+        let refusals = call.busy.len() + call.too_late_for.len();
+        if are_all_full && !may_be_rejected() || refusals >= REFUSALS_MAX {
             return Err(Obstacle::AllFull);
         }
 
-        full.extend(&call.too_late_for);
-        let (candidate, choice) = match call.choose(now, pool, cx.failures.of(&call.wanted), &full)
-        {
-            Selection::Agent(candidate, choice) => (candidate, choice),
-            Selection::Declined(epoch) if full.is_empty() => {
-                if !call.was_declined
-                    && let Some(stats) = self.version_stats.get_mut(scope)
-                {
-                    stats.record_answer(epoch, false, false);
-                }
-                call.was_declined = true;
-                call.decided_by = Some((scope, epoch));
-                return Err(Obstacle::Declined);
+        let is_member = |agent: &AgentId| pool.table().candidate(*agent).is_some();
+        let resting: Vec<_> = self.rests.agents(now).filter(is_member).collect();
+        let failures = cx.failures.of(&call.wanted);
+        let selection = Selector { call, pool, failures, now }.select(&busy, &resting);
+        let (candidate, choice, decided) = match selection {
+            Selection::Chosen(choice) => {
+                let decided = choice.decided;
+                (choice.candidate.clone(), Some(choice), Some(decided))
             }
-            Selection::Declined(_) | Selection::ChoicesFull => {
-                if pool.table().rows().any(|(one, _open)| !call.too_late_for.contains(&one.agent)) {
-                    return Err(Obstacle::ChoicesFull);
-                }
-                self.refuse_as_overloaded(now, id, cx);
+            Selection::Overruled(candidate) => {
+                let decided = pool.count_own_choice(candidate.agent);
+                (candidate, None, decided)
+            }
+            Selection::Probe(candidate) => (candidate, None, None),
+            Selection::AllRefused => {
+                self.end_with_refusal(now, id, cx);
                 return Ok(());
+            }
+            Selection::None(answer) => {
+                let epoch = pool.epoch_for(&call.work(now, &[]));
+                let is_in_time = |one: &Candidate| !call.too_late_for.contains(&one.agent);
+                let obstacle = if are_all_full {
+                    Some(Obstacle::AllFull)
+                } else if busy.is_empty() && call.too_late_for.is_empty() {
+                    Some(Obstacle::Declined)
+                } else {
+                    let has_time = pool.table().rows().any(|(one, _open)| is_in_time(one));
+                    has_time.then_some(Obstacle::ChoicesFull)
+                };
+                return self.on_no_pick(now, id, (scope, epoch), answer, obstacle, cx);
             }
         };
 
@@ -134,7 +159,7 @@ impl Calls {
         call.was_declined = false;
         call.decided_by = choice.as_ref().map(|choice| (scope, choice.epoch));
         let epoch = choice.as_ref().map_or(pool.active().epoch, |choice| choice.epoch);
-        let Candidate { agent, incarnation, node, .. } = candidate;
+        let Candidate { agent, incarnation, node, details, .. } = candidate;
         tracing::debug!(
             trace = %call.spec.trace,
             call = %id,
@@ -152,8 +177,18 @@ impl Calls {
         let failure_scope = cx.failures.scope_of(&call.wanted);
         let probe = cx.failures.in_scope(failure_scope).started(now, agent);
         let target = Target { agent, node, failure_scope, probe, started_at: now, is_delayed };
-        let decided = choice.as_ref().map(|choice| choice.decided);
-        call.current = Some(Attempt { target, pool: pool_id, scope, decided, epoch, recorded });
+        call.current = Some(Attempt {
+            target,
+            pool: pool_id,
+            scope,
+            decided,
+            epoch,
+            recorded,
+            server: call.wanted.passthrough.then_some(details.identity),
+            was_resting: resting.contains(&agent),
+            status: None,
+            retry_after_ms: None,
+        });
 
         self.backlog.on_sent(&call.wanted, id, agent);
 
@@ -173,6 +208,59 @@ impl Calls {
         });
         Ok(())
     }
+
+    /// Acts on a policy's answer that names no agent. A call that it declines waits with `obstacle`,
+    /// which is `None` if no agent has time for the call.
+    fn on_no_pick(
+        &mut self,
+        now: Time,
+        id: CallId,
+        (scope, epoch): (ScopeId, PolicyEpoch),
+        answer: NoPick,
+        obstacle: Option<Obstacle>,
+        cx: &mut CallCtx<'_>,
+    ) -> Result<(), Obstacle> {
+        let Some(call) = self.calls.get_mut(&id) else { return Ok(()) };
+        let mut unscoped = StatsByVersion::default();
+        let stats = self.version_stats.get_mut(scope).unwrap_or(&mut unscoped);
+        if answer.failed {
+            stats.record_trap(epoch);
+        }
+
+        match (answer.reason, obstacle) {
+            (NoPickReason::Rejected(rejection), _) => {
+                stats.record_answer(epoch, false, false);
+                if answer.failed {
+                    stats.ended(
+                        epoch,
+                        call.key,
+                        micros(now.since(call.started_at)),
+                        Outcome::Error,
+                    );
+                } else {
+                    stats.turned_away(epoch, true);
+                }
+                self.reject(now, id, *rejection, cx);
+                Ok(())
+            }
+            (NoPickReason::Unavailable, _) => {
+                call.decided_by = Some((scope, epoch));
+                Err(Obstacle::PolicyLoading)
+            }
+            (NoPickReason::Declined, Some(Obstacle::Declined)) => {
+                if !std::mem::replace(&mut call.was_declined, true) {
+                    stats.record_answer(epoch, false, false);
+                }
+                call.decided_by = Some((scope, epoch));
+                Err(Obstacle::Declined)
+            }
+            (NoPickReason::Declined, Some(obstacle)) => Err(obstacle),
+            (NoPickReason::Declined, None) => {
+                self.refuse_as_overloaded(now, id, cx);
+                Ok(())
+            }
+        }
+    }
 }
 
 /// Returns the call's pool, updated to the current registry and without its ejected agents. A pool
@@ -184,21 +272,21 @@ fn pool_for<'a>(
     call: &mut Call,
     CallCtx { registry, failures, .. }: &CallCtx<'_>,
     open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn GuardedPolicy> + Copy,
-) -> Option<(PoolId, ScopeId, &'a mut Pool)> {
+) -> Option<&'a mut CachedPool> {
     if call.no_agents_at == Some(registry.membership_revision()) {
         return None;
     }
     let (wanted, mut found) = (&call.wanted, pools.find(&call.wanted));
     if let Some(id) = found
-        && let CachedPool { pool, scope, seen: Some((cursor, ejections)), .. } =
+        && let CachedPool { pool, departures, seen: Some((cursor, ejections)), .. } =
             pools.activate(id, open)?
         && *ejections == failures.revision()
+        && !departures.is_outdated(now)
         && let Some(samples) = registry.samples_since(wanted, cursor)
     {
         samples.for_each(|(agent, reading)| pool.set_reading(agent, reading));
         // Look up again, because a conditionally returned borrow lasts for the whole function.
-        let scope = *scope;
-        return Some((id, scope, pools.of(id)?));
+        return pools.cached(id);
     }
     let mut eligible: Vec<Candidate> = registry.eligible(wanted).cloned().collect();
     if eligible.is_empty() {
@@ -221,13 +309,20 @@ fn pool_for<'a>(
             None => Pool::new(versions, PICKS_LEASED, open),
         })
     });
-    let CachedPool { pool, scope, seen, .. } = pools.activate(id, open)?;
+    let cached = pools.activate(id, open)?;
+    let CachedPool { pool, departures, seen, .. } = cached;
     *seen = registry.cursor(wanted).map(|cursor| (cursor, failures.revision()));
     pool.set_home(home, registry.own_labels());
+    if pool.inputs().any(|inputs| inputs.may_reject) {
+        let kept = departures.update(now, pool.table(), &eligible);
+        eligible.extend(kept);
+    } else {
+        departures.clear();
+    }
     pool.set(eligible);
     // Keep the slot of an agent with open calls, so that its count is right if it returns.
     pool.retain_agents(|agent, open| open > 0 || registry.contains(agent));
-    Some((id, *scope, pool))
+    Some(cached)
 }
 
 /// Derives a stand-in for the key of a call without one, from its trace or else its ID.
@@ -240,34 +335,8 @@ pub(super) fn key_of(id: CallId, spec: &CallSpec) -> u64 {
     half(spec.trace.0) ^ half(spec.trace.0 >> 64)
 }
 
-/// Asks the balancer for an agent that `is_allowed`. Skipped choices are closed as unused.
-fn choose_among(
-    pool: &mut Pool,
-    work: &WorkItem<'_>,
-    is_allowed: impl Fn(AgentId) -> bool,
-) -> Option<Choice> {
-    let mut skipped = Vec::new();
-    let mut found = None;
-    while let Some(choice) = pool.choose_for(work, u64::try_from(skipped.len()).unwrap_or(u64::MAX))
-    {
-        if is_allowed(choice.candidate.agent) {
-            found = Some(choice);
-            break;
-        }
-        let enough = skipped.len() >= 4 * REFUSALS_MAX.min(choice.candidates as usize);
-        skipped.push(choice.decided);
-        if enough {
-            break;
-        }
-    }
-    for decided in skipped {
-        pool.close(decided, 0, Outcome::Unused);
-    }
-    found
-}
-
 impl Call {
-    fn work<'a>(&'a self, now: Time, skip: &'a [Slot]) -> WorkItem<'a> {
+    pub(super) fn work<'a>(&'a self, now: Time, skip: &'a [Slot]) -> WorkItem<'a> {
         let http = self.spec.http.as_deref();
         let inline = u64::try_from(self.spec.body.len()).unwrap_or(u64::MAX);
         let large = http.and_then(Passthrough::large_body_bytes);
@@ -282,70 +351,12 @@ impl Call {
             attempt: self.attempts + 1,
             labels: &self.inputs.labels,
             fairness_key: None,
-            headers: http.map_or(&[], |http| &http.head.headers),
+            http: http.map(|http| &http.head),
+            caller: self.inputs.caller.as_deref(),
+            parsed: &self.parsed,
             input: &self.spec.body[..shown.min(self.spec.body.len())],
             skip,
             now,
         }
-    }
-
-    /// Chooses the agent for the next attempt, among those that are not `full`.
-    fn choose(
-        &self,
-        now: Time,
-        pool: &mut Pool,
-        failures: &FailureControl,
-        full: &BTreeSet<AgentId>,
-    ) -> Selection {
-        let avoid = self.avoid.filter(|_agent| pool.table().members().len() > 1);
-        pool.pace(PICKS_LEASED);
-
-        // A policy that can decline may have reasons, such as a zone, so the host never overrules it.
-        if let Some(epoch) = pool.selective_epoch(&self.work(now, &[])) {
-            let choice = self
-                .ask(now, pool, full, avoid)
-                .or_else(|| avoid.and_then(|_failed| self.ask(now, pool, full, None)));
-            let chosen = |choice: Choice| Selection::Agent(choice.candidate.clone(), Some(choice));
-            return choice.map_or(Selection::Declined(epoch), chosen);
-        }
-
-        let is_allowed = |agent| Some(agent) != avoid && !full.contains(&agent);
-        let probe = |agent| {
-            let candidate = pool.table().at(pool.table().slot_of(agent)?)?;
-            (is_allowed(agent) && failures.is_probing(now, agent)).then(|| candidate.clone())
-        };
-        // A balancer may shun a half-open agent for its past errors, so the host sends the probes.
-        if failures.restricts()
-            && self.failures == 0
-            && self.inputs.key.is_none()
-            && let Some(probed) = failures.ejected().find_map(probe)
-        {
-            return Selection::Agent(probed, None);
-        }
-
-        if let Some(choice) = self.ask(now, pool, full, avoid) {
-            return Selection::Agent(choice.candidate.clone(), Some(choice));
-        }
-        // The balancer insists on the agent that just failed.
-        let other =
-            pool.table().rows().find(|(one, _open)| avoid.is_some() && is_allowed(one.agent));
-        other.map_or(Selection::ChoicesFull, |(one, _open)| Selection::Agent(one.clone(), None))
-    }
-
-    /// Asks the balancer for an agent that is neither full nor `avoid`.
-    fn ask(
-        &self,
-        now: Time,
-        pool: &mut Pool,
-        full: &BTreeSet<AgentId>,
-        avoid: Option<AgentId>,
-    ) -> Option<Choice> {
-        let table = pool.table();
-        let unwanted = full.iter().chain(&avoid);
-        let slots = unwanted.filter_map(|agent| table.slot_of(*agent));
-        let skip: Vec<Slot> = slots.filter(|slot| table.at(*slot).is_some()).collect();
-
-        let is_allowed = |agent| Some(agent) != avoid && !full.contains(&agent);
-        choose_among(pool, &self.work(now, &skip), is_allowed)
     }
 }

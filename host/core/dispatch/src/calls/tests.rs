@@ -1,6 +1,7 @@
 //! Tests of call routing across two nodes, including lost frames and restored policy state.
 
 mod compat;
+mod responses;
 mod retries;
 mod scale;
 mod waiting;
@@ -85,7 +86,8 @@ fn effects(calls: &mut Calls) -> (Vec<Result<CallEvent, RequestError>>, Vec<u32>
         match effect {
             CallEffect::Reply { event, .. } => events.push(event),
             CallEffect::Dispatch { attempt, .. } => sent.push(attempt),
-            CallEffect::Abandon { .. } | CallEffect::Acknowledge { .. } => {}
+            CallEffect::Abandon { .. } | CallEffect::Acknowledge { .. } | CallEffect::Parse(..) => {
+            }
         }
     }
     (events, sent)
@@ -105,9 +107,10 @@ fn deliver(
 fn dispatched(calls: &mut Calls) -> Option<(AgentId, NodeId)> {
     let target = |effect| match effect {
         CallEffect::Dispatch { agent, node, .. } => Some((agent, node)),
-        CallEffect::Reply { .. } | CallEffect::Abandon { .. } | CallEffect::Acknowledge { .. } => {
-            None
-        }
+        CallEffect::Reply { .. }
+        | CallEffect::Abandon { .. }
+        | CallEffect::Acknowledge { .. }
+        | CallEffect::Parse(..) => None,
     };
     std::iter::from_fn(|| calls.poll_effect()).filter_map(target).last()
 }

@@ -64,7 +64,8 @@ impl Calls {
         let wanted = &Requirements { passthrough: false, ..pool.clone() };
         match self.backlog.get(pool).map_or(Obstacle::NoAgents, PoolQueue::obstacle) {
             Obstacle::PolicyLoading => format!(
-                "this node has not loaded the policy for {wanted} yet; check `quorate policy ls`"
+                "this node has not loaded the policy for {wanted} yet, or its instance keeps \
+                 failing; check `quorate policy ls`"
             ),
             Obstacle::Declined => {
                 format!("the policy declined every agent with {wanted}; check `quorate policy ls`")

@@ -310,6 +310,7 @@ fn on_call_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, frame: Call
 pub(super) fn on_call_effect(s: &mut Subsystems, cx: &mut Ctx<'_>, effect: CallEffect) {
     match effect {
         CallEffect::Reply { call, event } => cx.emit(Effect::CallEvent(call, event)),
+        CallEffect::Parse(call, body) => cx.emit(Effect::ParseBody(call, body)),
         CallEffect::Abandon { call, attempt, node } => {
             cx.send_call(node, CallFrame::Abandon { call, attempt });
         }

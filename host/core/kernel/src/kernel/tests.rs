@@ -324,6 +324,7 @@ impl Harness {
                 Effect::StorePacks(..) | Effect::ReadArchive(..) | Effect::ReadSession(..) => {
                     panic!("only the simulator has packs")
                 }
+                Effect::ParseBody(..) => panic!("no policy here reads bodies"),
                 Effect::Stop(why) => self.stopped = Some(why),
                 Effect::DropBlobs(blobs) => self.dropped.extend(blobs),
                 Effect::SavePolicyState(state) => self.policy_state = Some(state),

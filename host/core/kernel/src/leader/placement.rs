@@ -161,7 +161,7 @@ impl Placement {
 
     /// Whether a pool's policy is one that can decline a task.
     pub(super) fn may_decline(&mut self, id: PoolId) -> bool {
-        self.pools.of(id).is_some_and(|pool| pool.selective_epoch(&WorkItem::default()).is_some())
+        self.pools.of(id).is_some_and(|pool| pool.inputs_for(&WorkItem::default()).is_some())
     }
 
     /// Asks the policy for one of the agents last shown, which must still be one that `fits`.
@@ -178,7 +178,7 @@ impl Placement {
                 pool.close(choice.decided, 0, Outcome::Unused);
                 Answer::Unfit(Some(choice.candidate.agent))
             }
-            None if pool.selective_epoch(work).is_some() => Answer::Declined,
+            None if pool.inputs_for(work).is_some() => Answer::Declined,
             None => Answer::Unfit(None),
         }
     }

@@ -15,6 +15,10 @@ pub const HEAD_BYTES_MAX: usize = 64 << 10;
 /// waits. The caller's node reports after each quarter.
 pub const WINDOW_BYTES: u64 = 256 << 10;
 
+/// With this header, an agent says that its server has not started the request, so that any method
+/// may go to another agent. The value is the pause that the server asks for, in milliseconds.
+pub const HEADER_REFUSED: &str = "quorate-refused";
+
 /// The headers that describe one connection (RFC 9110, 7.6.1), and so are never passed on.
 const HOP_BY_HOP: [&str; 9] = [
     "connection",
@@ -74,7 +78,7 @@ pub struct Passthrough {
     /// The head.
     pub head: RequestHead,
     /// The digest and the length of a body that is too large for a frame. The call's own body then
-    /// has only its start, for the policy.
+    /// is only for the policy, and may be only the start.
     pub blob: Option<(Digest, u64)>,
 }
 
@@ -123,6 +127,29 @@ impl ResponseHead {
             ))),
             None => Ok(()),
         }
+    }
+
+    /// The first value of a header.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        let found = self.headers.iter().find(|(known, _value)| known.eq_ignore_ascii_case(name));
+        found.map(|(_name, value)| value.trim())
+    }
+
+    /// Whether the server has not started the request. See [`HEADER_REFUSED`].
+    pub fn is_refusal(&self) -> bool {
+        self.status >= 400 && self.header(HEADER_REFUSED).is_some()
+    }
+
+    /// The pause that the response asks for. Only a proxy has the clock to read a date.
+    pub fn retry_after_ms(&self) -> Option<u32> {
+        let read = |name: &str, unit_ms: f64| {
+            let seconds = self.header(name)?.parse::<f64>().ok()? * unit_ms / 1_000.0;
+            let ms = std::time::Duration::try_from_secs_f64(seconds).ok()?.as_millis();
+            (ms > 0).then(|| u32::try_from(ms).unwrap_or(u32::MAX))
+        };
+        read(HEADER_REFUSED, 1.0)
+            .or_else(|| read("retry-after-ms", 1.0))
+            .or_else(|| read("retry-after", 1_000.0))
     }
 
     /// Whether the server blames itself, so that the response counts as a failure of the agent.
@@ -229,6 +256,20 @@ mod tests {
         let mut headers: Headers = headers.map(|(name, value)| (name.into(), value.into())).into();
         drop_hop_by_hop(&mut headers);
         assert_eq!(headers, [("x-end".to_owned(), "2".to_owned())]);
+    }
+
+    #[test]
+    fn retry_after_is_read_in_seconds_or_milliseconds() {
+        let of = |name: &str, value: &str| {
+            ResponseHead::new(429, vec![(name.into(), value.into())]).retry_after_ms()
+        };
+        assert_eq!(of("Retry-After", " 2"), Some(2_000));
+        assert_eq!(of("retry-after", "0.5"), Some(500));
+        assert_eq!(of("retry-after-ms", "250"), Some(250));
+        assert_eq!(of("retry-after", "99999999999"), Some(u32::MAX));
+        for value in ["", "0", "-1", "NaN", "inf", "soon"] {
+            assert_eq!(of("retry-after", value), None, "{value}");
+        }
     }
 
     #[test]

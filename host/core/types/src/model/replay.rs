@@ -46,12 +46,22 @@ pub struct DetailedDecision {
     /// The labels of the node that received the call.
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     pub entry_labels: Labels,
+    /// The attributes that a running policy asked for. Values from the body are included only if
+    /// the policy allows it.
+    #[serde(default, skip_serializing_if = "Labels::is_empty")]
+    pub attributes: Labels,
 }
 
 impl From<RecordedDecision> for DetailedDecision {
     fn from(decision: RecordedDecision) -> Self {
         let inputs = WorkInputs::default();
-        Self { decision, inputs, details: Vec::new(), entry_labels: Labels::new() }
+        Self {
+            decision,
+            inputs,
+            details: Vec::new(),
+            entry_labels: Labels::new(),
+            attributes: Labels::new(),
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use crate::id::Digest;
 use crate::limits::LABELS_MAX;
 use crate::member::{LABEL_VALUE_BYTES_MAX, Labels, check_label_within};
 use crate::run::check_version;
+use crate::text::printable;
 
 /// The task label that holds the routing key.
 pub const LABEL_ROUTING_KEY: &str = "quorate.routing-key";
@@ -36,6 +37,8 @@ pub const AGENT_LABEL_VALUE_BYTES_MAX: usize = 1024;
 /// this is little more than the 6 KiB that short values can reach.
 pub const AGENT_LABELS_BYTES_MAX: usize = 8 << 10;
 
+/// The longest message of a rejection, bytes.
+const REJECTION_BYTES_MAX: usize = 512;
 /// The longest name and value of a call's label, bytes. Tasks have the same limits.
 const WORK_LABEL_BYTES_MAX: (usize, usize) = (128, 256);
 
@@ -158,12 +161,16 @@ pub struct CallHints {
     pub labels: Labels,
     /// The caller's estimate of the effort, in a unit of its choice.
     pub cost: Option<u32>,
+    /// The name of the caller's token. Only the node that has checked the token sets it.
+    #[serde(skip)]
+    pub caller: Option<String>,
 }
 
 impl CallHints {
     /// Returns `None` if there are no hints.
     pub fn of(labels: Labels, cost: Option<u32>) -> Option<Box<Self>> {
-        (!labels.is_empty() || cost.is_some()).then(|| Box::new(Self { labels, cost }))
+        (!labels.is_empty() || cost.is_some())
+            .then(|| Box::new(Self { labels, cost, caller: None }))
     }
 
     /// Validates the labels. Fails with `Invalid` or `TooLarge`.
@@ -177,6 +184,40 @@ impl CallHints {
             check_size("a label", name.len(), name_max)?;
             check_size(&format!("label `{name}`"), value.len(), value_max)
         })
+    }
+}
+
+/// A policy's answer to a call that it sends to no agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rejection {
+    /// An HTTP status from 400 to 599.
+    pub status: u16,
+    /// One line of text for the caller. It may quote the request, so it is never logged.
+    pub message: String,
+    /// The delay to suggest to the caller, milliseconds.
+    pub retry_after_ms: Option<u32>,
+}
+
+impl Rejection {
+    /// Cuts the message to its limit, and replaces its control characters.
+    pub fn new(status: u16, message: &str, retry_after_ms: Option<u32>) -> Self {
+        let start = &message[..message.floor_char_boundary(REJECTION_BYTES_MAX)];
+        Self { status, message: printable(start), retry_after_ms }
+    }
+}
+
+/// For callers whose protocol has no status. Clients repeat only the first two errors.
+impl From<Rejection> for RequestError {
+    fn from(Rejection { status, message, retry_after_ms }: Rejection) -> Self {
+        let reason = format!("the policy rejected the call with status {status}: {message}");
+        match status {
+            429 => Self::Busy {
+                what: format!("the policy's allowance ({message})"),
+                retry_after_ms: retry_after_ms.unwrap_or(1_000).into(),
+            },
+            503 => Self::Unavailable(reason),
+            _final => Self::Denied(reason),
+        }
     }
 }
 

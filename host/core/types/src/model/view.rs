@@ -13,7 +13,7 @@ use crate::id::{
 };
 use crate::passthrough::{Passthrough, ResponseHead};
 use crate::rollout::{RolloutView, Step};
-use crate::routing::CallHints;
+use crate::routing::{CallHints, Rejection};
 use crate::task::{Payload, TaskSpec, TaskState};
 use crate::time::Time;
 
@@ -339,6 +339,11 @@ impl CallSpec {
         Requirements { passthrough, ..Requirements::new(&self.namespace, &self.capabilities) }
     }
 
+    /// Names the token that has sent the call, for the policy.
+    pub fn set_caller(&mut self, name: &str) {
+        self.hints.get_or_insert_default().caller = Some(name.to_owned());
+    }
+
     /// Whether the body stays on the caller's node, from which the agent reads it.
     pub fn has_streamed_body(&self) -> bool {
         self.http.as_ref().is_some_and(|http| http.head.streamed_bytes.is_some())
@@ -378,12 +383,14 @@ pub enum CallEvent {
         /// Attempts made, from 1.
         attempts: u32,
     },
+    /// The policy has rejected an HTTP request. No other event precedes or follows this one.
+    Rejected(Rejection),
 }
 
 impl CallEvent {
     /// Whether no further event follows.
     pub const fn is_last(&self) -> bool {
-        matches!(self, Self::Done { .. })
+        matches!(self, Self::Done { .. } | Self::Rejected(_))
     }
 }
 

@@ -6,12 +6,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_dispatch::{GuardedFailure, GuardedPolicy, NativeSource, PolicyRef, PolicySource};
+use quorate_dispatch::{
+    GuardedFailure, GuardedPolicy, NativeSource, PolicyRef, PolicySource, UnavailablePolicy,
+};
 use quorate_kernel::{DryRun, Preparation, PreparationError};
 use quorate_policy::failure::FailurePolicy;
 use quorate_policy::{Balancer, Snapshot};
 use quorate_types::agent_log::POLICY_LOG_NAMESPACE;
 use quorate_types::plugin::PluginOrigin;
+use quorate_types::policy_slot::OnError;
 use quorate_types::{Digest, NodeId};
 use quorate_wasm::builtin::World;
 use quorate_wasm::conformance::{SmokeTestError, smoke_test, smoke_test_failure};
@@ -28,8 +31,8 @@ use crate::plugins::trust::TrustPolicy;
 /// Policy names with counters. At this limit, the counters of unused policies are dropped.
 const COUNTED_MAX: usize = 64;
 
-/// The first interface whose balancers can decline agents.
-const DECLINING_EXPORT: &str = "quorate:balancer/balancing@0.2.";
+/// The only interface whose balancers cannot decline agents.
+const FIRST_EXPORT: &str = "quorate:balancer/balancing@0.1.";
 
 /// The policies compiled on this node. Clones share them.
 #[derive(Clone)]
@@ -99,7 +102,7 @@ impl Policies {
         in_use: &BTreeSet<Digest>,
     ) -> Result<Arc<PolicyComponent>, String> {
         let exports = ComponentInfo::read(bytes).map(|info| info.exports).unwrap_or_default();
-        let can_decline = exports.iter().any(|name| name.starts_with(DECLINING_EXPORT));
+        let can_decline = !exports.iter().any(|name| name.starts_with(FIRST_EXPORT));
         self.compiling.lock().insert(digest, can_decline);
 
         let admitted = self.hosts.admit(bytes, slow).map_err(|error| error.to_string());
@@ -143,6 +146,8 @@ impl Policies {
         policy_state: Option<&Snapshot>,
     ) -> Result<(Guarded<W>, bool), bool> {
         let log = self.logs.writer(POLICY_LOG_NAMESPACE, world.name(), &policy.name);
+        let falls_back = policy.on_error == OnError::Fallback;
+        let meanwhile = if falls_back { "using the native fallback" } else { "work waits" };
         let component = cache.get(&policy.digest);
         let failed = match component
             .map(|component| instantiate(component, policy, seed, policy_state))
@@ -153,17 +158,17 @@ impl Policies {
                 return Ok((guarded.counting(self.counters_of(&policy.name)), restored));
             }
             Some(Err(error)) => {
-                tracing::warn!(policy = policy.name, %error, "cannot instantiate the policy; using the native fallback");
+                tracing::warn!(policy = policy.name, %error, "cannot instantiate the policy; {meanwhile}");
                 log.keep(Level::Error, &quorate_types::text::error_chain(&error));
                 // Only a failure in the policy's own `open` counts against the policy.
                 matches!(error, OpenError::Open(_))
             }
             None => {
-                tracing::warn!(policy = policy.name, digest = %policy.digest.short(), "policy not compiled yet; using the native fallback");
+                tracing::warn!(policy = policy.name, digest = %policy.digest.short(), "policy not compiled yet; {meanwhile}");
                 false
             }
         };
-        self.fallback_pools.fetch_add(1, Ordering::Relaxed);
+        self.fallback_pools.fetch_add(falls_back.into(), Ordering::Relaxed);
         Err(failed)
     }
 }
@@ -175,8 +180,13 @@ impl PolicySource for Policies {
         seed: u64,
         policy_state: Option<&Snapshot>,
     ) -> Box<dyn GuardedPolicy> {
+        let rejects = policy.on_error == OnError::Reject;
         match self.guard(World::Balancer, &self.balancers, policy, seed, policy_state) {
+            Ok((guarded, restored)) if rejects => {
+                Box::new(Component(guarded.rejecting(), restored))
+            }
             Ok((guarded, restored)) => Box::new(Component(guarded, restored)),
+            Err(failed) if rejects => Box::new(UnavailablePolicy::new(policy, failed)),
             Err(failed) => {
                 Box::new(NativeFallback(NativeSource.open(policy, seed, policy_state), failed))
             }

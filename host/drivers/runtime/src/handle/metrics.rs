@@ -47,6 +47,7 @@ fn write_kernel(page: &mut Page, counts: &KernelMetrics) {
         let help = "This node's wall clock minus the time that a majority of the voters agree on.";
         page.gauge("quorate_clock_skew_seconds", help, ms as f64 / 1e3);
     }
+    counts.traffic.write(page);
     for family in counts.list().chunk_by(|one, next| one.name == next.name) {
         let of_versions = family.iter().filter_map(|metric| Some((metric.epoch?, metric.value)));
         let of_versions: Vec<_> =

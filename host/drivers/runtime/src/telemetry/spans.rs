@@ -50,6 +50,9 @@ pub(crate) fn on_call_event(
         Ok(CallEvent::Done { agent, attempts, .. }) => {
             span.text("quorate.agent", agent).number("quorate.attempts", *attempts)
         }
+        Ok(CallEvent::Rejected(rejection)) => {
+            Span { error: Some(format!("rejected with status {}", rejection.status)), ..span }
+        }
         Ok(CallEvent::Chunk(_) | CallEvent::Head { .. }) => span,
         Err(error) => Span { error: Some(error.to_string()), ..span },
     });

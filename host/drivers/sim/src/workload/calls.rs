@@ -76,7 +76,9 @@ async fn send(
                 return api.world().count(|stats| stats.calls_failed += 1);
             }
             Ok(Some(Err(error))) => break CallEnd::Failed(error),
-            Ok(Some(Ok(CallEvent::Head { .. })) | None) => break CallEnd::NoResult,
+            Ok(Some(Ok(CallEvent::Head { .. } | CallEvent::Rejected(_))) | None) => {
+                break CallEnd::NoResult;
+            }
             Err(_elapsed) => break CallEnd::Late,
         }
     };

@@ -83,6 +83,7 @@ pub(super) fn work(number: u64, wanted: Option<&Inputs>) -> Work<'static> {
     let Some(wanted) = wanted else { return Work::default() };
     let now_ms = START_MS + number;
     let mut inputs = WorkInputs { priority: 5, attempt: 1, now_ms, ..WorkInputs::default() };
+    let mut attributes = Labels::new();
 
     if number % 4 != 3 {
         let values = |names: &[String]| -> Labels {
@@ -99,8 +100,9 @@ pub(super) fn work(number: u64, wanted: Option<&Inputs>) -> Work<'static> {
         inputs.size = blocks * u64::from(wanted.block_bytes) + number;
         inputs.labels = values(&wanted.labels);
         inputs.headers = values(&wanted.headers);
+        attributes = values(&wanted.attributes);
         inputs.prefix = (0..blocks).map(hash).collect();
         inputs.block_bytes = wanted.block_bytes;
     }
-    Work { kind: WorkKind::Call, inputs, skip: &[] }
+    Work { kind: WorkKind::Call, inputs, attributes, skip: &[] }
 }

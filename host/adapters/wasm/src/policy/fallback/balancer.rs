@@ -1,7 +1,7 @@
 //! A guarded balancer, which keeps a copy of the endpoint table for its fallback and its restarts.
 
 use quorate_policy::{
-    Balancer, Descriptor, Fault, Feature, Inputs, Observation, Slot, Snapshot, Work,
+    Balancer, Decision, Descriptor, Fault, Feature, Inputs, Observation, Slot, Snapshot, Work,
 };
 use quorate_types::member::Labels;
 use quorate_types::routing::EndpointDetails;
@@ -44,14 +44,17 @@ impl Balancer for GuardedBalancer {
 
     #[inline]
     fn pick(&mut self, key: u64, cost: u32) -> Result<Option<Slot>, Fault> {
-        match self.decide(1, |live| live.pick(key, cost)) {
+        match self.ask(1, |live| live.pick(key, cost)) {
             Some(picked) => Ok(picked),
             None => self.native()?.pick(key, cost),
         }
     }
 
     fn inputs(&self) -> Option<&Inputs> {
-        self.live.as_ref()?.inputs()
+        match &self.rejecting {
+            Some(rejecting) => Some(&rejecting.inputs),
+            None => self.live.as_ref()?.inputs(),
+        }
     }
 
     fn set_details(&mut self, details: &[(Slot, EndpointDetails)]) {
@@ -64,15 +67,18 @@ impl Balancer for GuardedBalancer {
         self.live.iter_mut().for_each(|live| live.set_entry_labels(labels));
     }
 
-    fn choose(&mut self, key: u64, work: &Work<'_>) -> Result<Option<Slot>, Fault> {
-        match self.decide(1, |live| live.choose(key, work)) {
-            Some(picked) => Ok(picked),
-            None => self.native()?.choose(key, work),
+    fn decide(&mut self, key: u64, work: &Work<'_>) -> Result<Decision, Fault> {
+        if self.rejecting.is_some() {
+            return self.decide_or_reject(key, work);
+        }
+        match self.ask(1, |live| live.decide(key, work)) {
+            Some(decision) => Ok(decision),
+            None => self.native()?.decide(key, work),
         }
     }
 
     fn pick_batch(&mut self, first_key: u64, count: u32, out: &mut Vec<Slot>) -> Result<(), Fault> {
-        match self.decide(u64::from(count), |live| live.pick_batch(first_key, count, out)) {
+        match self.ask(u64::from(count), |live| live.pick_batch(first_key, count, out)) {
             Some(()) => Ok(()),
             None => self.native()?.pick_batch(first_key, count, out),
         }

@@ -15,14 +15,14 @@ impl GuardedFailurePolicy {
 
 impl FailurePolicy for GuardedFailurePolicy {
     fn assess(&mut self, peers: &[HeartbeatStats]) -> Result<Vec<u32>, Fault> {
-        match self.decide(1, |live| live.assess(peers)) {
+        match self.ask(1, |live| live.assess(peers)) {
             Some(suspicions) => Ok(suspicions),
             None => self.native().assess(peers),
         }
     }
 
     fn plan(&mut self, failure: &Failure) -> Result<Vec<Action>, Fault> {
-        match self.decide(1, |live| live.plan(failure)) {
+        match self.ask(1, |live| live.plan(failure)) {
             Some(plan) => Ok(plan),
             None => self.native().plan(failure),
         }

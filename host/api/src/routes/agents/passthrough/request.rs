@@ -84,6 +84,7 @@ pub(super) async fn call_of(
         http: None,
     };
     spec.http = Some(Box::new(Passthrough { head, blob: None }));
+    spec.set_caller(access.actor());
     read_body(api, headers, content, &mut spec).await?;
     Ok(spec)
 }
@@ -203,14 +204,15 @@ async fn read_body(
     let size = u64::try_from(whole.len()).unwrap_or(u64::MAX);
     let can_stream = api.node.streams_bodies(&spec.requirements());
     let http = spec.http.as_mut().ok_or_else(|| ApiError::unexpected("an HTTP request"))?;
-    if can_stream && let Some(held) = api.admission.hold_body(&whole) {
+    let held = api.admission.hold_body(&whole);
+    if can_stream && let Some(held) = held {
         http.head.streamed_bytes = Some(size);
         spec.body = held;
         return Ok(());
     }
 
-    // The policy sees the start. A slice would keep the whole body in memory for the whole call.
-    spec.body = Bytes::copy_from_slice(&whole[..PREFIX_BYTES_MAX]);
+    // Without memory for the body, the policy sees its start. A slice would keep all of it.
+    spec.body = held.unwrap_or_else(|| Bytes::copy_from_slice(&whole[..PREFIX_BYTES_MAX]));
     let stored = tokio::time::timeout(Duration::from_millis(UPLOAD_MS), api.node.put_blob(whole));
     let digest = stored.await.map_err(|_elapsed| timed_out())??;
     http.blob = Some((digest, size));

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use futures::stream;
 use quorate_types::RequestError;
 use quorate_types::passthrough::{Headers, drop_hop_by_hop, header_bytes};
-use quorate_types::problem::Problem;
+use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::routing::Rejection;
 use quorate_types::view::CallEvent;
 
 use crate::routes::agents::calls::{Events, abort, add_headers};
@@ -30,7 +31,11 @@ const ORIGIN_WIDE: [&str; 7] = [
 /// Waits for the head, and returns a response that streams the body.
 pub(super) async fn relay(api: Shared, access: Access, events: Events, is_head: bool) -> ApiResult {
     let mut source = ResponseBody { api, access, events, bytes_left: None, has_ended: false };
-    let CallEvent::Head { head, agent, policy_epoch, attempts } = source.next_event().await? else {
+    let first = source.next_event().await?;
+    if let CallEvent::Rejected(rejection) = first {
+        return Err(rejected(rejection));
+    }
+    let CallEvent::Head { head, agent, policy_epoch, attempts } = first else {
         return Err(ApiError::unexpected("the head of a response"));
     };
     let status = StatusCode::from_u16(head.status).unwrap_or(StatusCode::BAD_GATEWAY);
@@ -91,6 +96,24 @@ fn take_length(headers: &mut HeaderMap) -> ApiResult<Option<u64>> {
     };
     headers.remove(CONTENT_LENGTH);
     Ok(length)
+}
+
+fn rejected(Rejection { status, message, retry_after_ms }: Rejection) -> ApiError {
+    let kind = match status {
+        401 | 403 => ProblemKind::Denied,
+        404 => ProblemKind::NotFound,
+        409 => ProblemKind::Conflict,
+        413 => ProblemKind::TooLarge,
+        429 => ProblemKind::Busy,
+        500.. => ProblemKind::Unavailable,
+        _other => ProblemKind::Invalid,
+    };
+
+    let mut problem = Problem::new(kind, message, "change the request, or try again later");
+    "Rejected by the policy".clone_into(&mut problem.title);
+    problem.status = status;
+    problem.retry_after_ms = retry_after_ms.map(u64::from);
+    problem.into()
 }
 
 fn malformed(fault: &str) -> ApiError {
@@ -158,7 +181,9 @@ impl ResponseBody {
             (CallEvent::Done { .. }, Some(_)) => {
                 Err(malformed("is shorter than its Content-Length"))
             }
-            (CallEvent::Head { .. }, _) => Err(ApiError::unexpected("a chunk")),
+            (CallEvent::Head { .. } | CallEvent::Rejected(_), _) => {
+                Err(ApiError::unexpected("a chunk"))
+            }
         }
     }
 }

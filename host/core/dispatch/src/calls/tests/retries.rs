@@ -65,6 +65,10 @@ impl Router {
                     ..
                 }
                 | CallEffect::Acknowledge { .. } => {}
+                CallEffect::Parse(..)
+                | CallEffect::Reply { event: Ok(CallEvent::Rejected(_)), .. } => {
+                    unreachable!("the native policies neither read bodies nor reject")
+                }
                 CallEffect::Reply { event: Ok(CallEvent::Done { attempts, .. }), .. } => {
                     self.ended.push(Ok(attempts));
                 }

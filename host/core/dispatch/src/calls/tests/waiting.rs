@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use quorate_policy::inputs::{Inputs, Work};
-use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation, Slot};
+use quorate_policy::{Balancer, Decision, Descriptor, Fault, Feature, Observation, Slot};
 
 use super::*;
 use crate::policy_loader::GuardedPolicy;
@@ -106,7 +106,7 @@ fn slots_that_other_nodes_have_freed_are_found() {
 
 /// A policy that takes as many calls as it has tokens, and never one that costs more than 1.
 #[derive(Default)]
-struct TokenBucket(Arc<AtomicU32>);
+struct TokenBucket(Arc<AtomicU32>, Inputs);
 
 struct TokenPolicy(Box<dyn GuardedPolicy>, Arc<AtomicU32>, Descriptor, Inputs);
 
@@ -119,7 +119,7 @@ impl PolicySource for TokenBucket {
     ) -> Box<dyn GuardedPolicy> {
         let mut native = NativeSource.open(policy, seed, saved);
         let descriptor = native.balancer().describe().clone();
-        Box::new(TokenPolicy(native, Arc::clone(&self.0), descriptor, Inputs::default()))
+        Box::new(TokenPolicy(native, Arc::clone(&self.0), descriptor, self.1.clone()))
     }
 
     fn ready(&self, _digest: &Digest) -> bool {
@@ -162,12 +162,12 @@ impl Balancer for TokenPolicy {
         Some(&self.3)
     }
 
-    fn choose(&mut self, key: u64, work: &Work<'_>) -> Result<Option<Slot>, Fault> {
+    fn decide(&mut self, key: u64, work: &Work<'_>) -> Result<Decision, Fault> {
         if work.inputs.cost > Some(1) || self.1.load(Ordering::Relaxed) == 0 {
-            return Ok(None);
+            return Ok(Decision::Wait);
         }
         self.1.fetch_sub(1, Ordering::Relaxed);
-        self.pick(key, 1)
+        self.pick(key, 1).map(Decision::from)
     }
 
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
@@ -204,4 +204,27 @@ fn calls_that_are_always_declined_hold_up_no_others() {
     cluster.start(101, 1);
     cluster.run(STEP);
     assert_eq!(cluster.taken, [100, 101]);
+}
+
+#[test]
+fn large_body_is_parsed_elsewhere_and_a_missing_one_gets_429() {
+    let inputs = Inputs { attributes: vec!["body:/model".to_owned()], ..Inputs::default() };
+    let source = TokenBucket(Arc::new(AtomicU32::new(9)), inputs);
+    let (mut calls, registry) = calls();
+    let mut failures = handler();
+    let cx = &mut ctx(&registry, &source, &mut failures);
+    let request = |blob_bytes| {
+        let head = RequestHead::new("POST".to_owned(), String::new(), None, Vec::new());
+        let http = Passthrough { head, blob: Some((Digest::default(), blob_bytes)) };
+        CallSpec { http: Some(Box::new(http)), body: vec![b' '; 20_000].into(), ..spec(false) }
+    };
+
+    calls.start(NOW, CALL, request(20_000), cx);
+    let Some(CallEffect::Parse(CALL, body)) = calls.poll_effect() else { panic!("not parsed") };
+    assert_eq!(calls.poll_effect(), None);
+    calls.on_parsed(NOW, CALL, body.parse(), cx);
+    assert_eq!(effects(&mut calls).1, [1]);
+
+    calls.start(NOW, CallId(2), request(20_001), cx);
+    assert!(matches!(effects(&mut calls).0[..], [Err(RequestError::Busy { .. })]));
 }

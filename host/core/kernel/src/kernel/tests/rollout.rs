@@ -70,7 +70,9 @@ impl Harness {
         }
         let events = self.events.drain(..).filter_map(|event| match event {
             Ok(CallEvent::Done { policy_epoch, .. }) => Some(policy_epoch.0),
-            Ok(CallEvent::Chunk(_) | CallEvent::Head { .. }) | Err(_) => None,
+            Ok(CallEvent::Chunk(_) | CallEvent::Head { .. } | CallEvent::Rejected(_)) | Err(_) => {
+                None
+            }
         });
         events.collect()
     }

@@ -3,7 +3,7 @@
 use quorate_dispatch::GuardedPolicy;
 use quorate_ledger::ShardCommand;
 use quorate_policy::{
-    Balancer, Descriptor, Fault, Feature, Inputs, Observation, Slot, Snapshot, Work,
+    Balancer, Decision, Descriptor, Fault, Feature, Inputs, Observation, Slot, Snapshot, Work,
 };
 use quorate_types::feature_level::FEATURE_LEVEL_ROUTING;
 use quorate_types::routing::{
@@ -75,7 +75,7 @@ impl Balancer for ShortQueue {
         panic!("a policy that reads details is always shown the work")
     }
 
-    fn choose(&mut self, _key: u64, work: &Work<'_>) -> Result<Option<Slot>, Fault> {
+    fn decide(&mut self, _key: u64, work: &Work<'_>) -> Result<Decision, Fault> {
         let qualifies = |slot: &Slot| {
             let EndpointDetails { identity, metrics } = &self.details[slot];
             let fresh = metrics.as_ref().filter(|report| !report.stale);
@@ -84,7 +84,7 @@ impl Balancer for ShortQueue {
                 && queue.is_some_and(|queue| queue < 5.0)
                 && !work.skip.contains(slot)
         };
-        Ok(self.slots.iter().copied().find(qualifies))
+        Ok(self.slots.iter().copied().find(qualifies).into())
     }
 
     fn observe(&mut self, _ended: &[Observation]) -> Result<(), Fault> {

@@ -8,7 +8,6 @@ use quorate_types::member::Labels;
 use quorate_types::routing::EndpointDetails;
 
 use super::FEATURES;
-use crate::policy::bindings::policy_v0_2::exports::quorate::balancer::balancing;
 
 /// The index in `FEATURES` of the first column that is part of the load.
 const FIRST_LOAD: usize = 4;
@@ -20,23 +19,23 @@ const ENDPOINT_ITEMS: usize = 16;
 const LOAD_ITEMS: usize = 5;
 
 /// One call that brings the guest closer to the host's table.
-pub(super) enum Change {
+pub(crate) enum Change {
     Entry(Vec<(String, String)>),
     Remove(Vec<Slot>),
-    Put(Vec<balancing::Endpoint>),
-    Update(Vec<(Slot, balancing::Load)>),
+    Put(Vec<Slot>),
+    Update(Vec<Slot>),
 }
 
 #[derive(Default)]
-struct Row {
-    values: [i64; FEATURES.len()],
-    details: EndpointDetails,
+pub(crate) struct Row {
+    pub(crate) values: [i64; FEATURES.len()],
+    pub(crate) details: EndpointDetails,
     /// Whether the guest has the endpoint, even if in an outdated form.
     is_sent: bool,
 }
 
 #[derive(Default)]
-pub(super) struct EndpointCopy {
+pub(crate) struct EndpointCopy {
     rows: BTreeMap<Slot, Row>,
     entry_labels: Labels,
     is_entry_outdated: bool,
@@ -45,46 +44,11 @@ pub(super) struct EndpointCopy {
     to_update: BTreeSet<Slot>,
 }
 
-fn pairs(labels: &Labels) -> Vec<(String, String)> {
+pub(crate) fn pairs(labels: &Labels) -> Vec<(String, String)> {
     labels.iter().map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-fn narrow(value: i64) -> u32 {
-    u32::try_from(value.max(0)).unwrap_or(u32::MAX)
-}
-
 impl Row {
-    fn load(&self) -> balancing::Load {
-        let [.., in_flight, total_in_flight, latency_us, success_ppm] = self.values;
-        balancing::Load {
-            in_flight: narrow(in_flight),
-            total_in_flight: narrow(total_in_flight.max(in_flight)),
-            latency_us: u64::try_from(latency_us).unwrap_or(0),
-            success_ppm: narrow(success_ppm),
-        }
-    }
-
-    fn endpoint(&self, slot: Slot) -> balancing::Endpoint {
-        let [id, weight, capacity, local, ..] = self.values;
-        let EndpointDetails { identity, metrics } = &self.details;
-        balancing::Endpoint {
-            slot,
-            id: id.cast_unsigned(),
-            name: identity.name.clone(),
-            labels: pairs(&identity.labels),
-            node_labels: pairs(&identity.node_labels),
-            weight: narrow(weight),
-            capacity: narrow(capacity),
-            local: local == 1,
-            load: self.load(),
-            metrics: metrics.as_ref().map(|report| balancing::Report {
-                values: report.values.iter().map(|(name, it)| (name.clone(), it.get())).collect(),
-                at_ms: report.at_ms,
-                stale: report.stale,
-            }),
-        }
-    }
-
     fn items(&self) -> usize {
         let EndpointDetails { identity, metrics } = &self.details;
         let metrics = metrics.as_ref().map_or(0, |report| report.values.len());
@@ -94,7 +58,7 @@ impl Row {
 
 impl EndpointCopy {
     /// Takes a whole table, whose slots ascend and whose columns are complete.
-    pub(super) fn replace(&mut self, slots: &[Slot], columns: &[i64]) {
+    pub(crate) fn replace(&mut self, slots: &[Slot], columns: &[i64]) {
         for (slot, row) in self.rows.extract_if(.., |slot, _row| slots.binary_search(slot).is_err())
         {
             self.to_put.remove(&slot);
@@ -113,7 +77,7 @@ impl EndpointCopy {
         }
     }
 
-    pub(super) fn patch(&mut self, feature: usize, slots: &[Slot], values: &[i64]) {
+    pub(crate) fn patch(&mut self, feature: usize, slots: &[Slot], values: &[i64]) {
         let outdated = if feature < FIRST_LOAD { &mut self.to_put } else { &mut self.to_update };
         for (slot, &value) in slots.iter().zip(values) {
             if let Some(row) = self.rows.get_mut(slot)
@@ -124,22 +88,26 @@ impl EndpointCopy {
         }
     }
 
-    pub(super) fn set_details(&mut self, slot: Slot, details: EndpointDetails) {
+    pub(crate) fn set_details(&mut self, slot: Slot, details: EndpointDetails) {
         if let Some(row) = self.rows.get_mut(&slot).filter(|row| row.details != details) {
             row.details = details;
             self.to_put.insert(slot);
         }
     }
 
-    pub(super) fn set_entry_labels(&mut self, labels: &Labels) {
+    pub(crate) fn set_entry_labels(&mut self, labels: &Labels) {
         if *labels != self.entry_labels {
             self.entry_labels.clone_from(labels);
             self.is_entry_outdated = true;
         }
     }
 
+    pub(crate) fn rows(&self, slots: &[Slot]) -> impl Iterator<Item = (Slot, &Row)> {
+        slots.iter().filter_map(|slot| Some((*slot, self.rows.get(slot)?)))
+    }
+
     /// Returns the next call with its number of items, and counts it as made.
-    pub(super) fn next_change(&mut self) -> Option<(Change, usize)> {
+    pub(crate) fn next_change(&mut self) -> Option<(Change, usize)> {
         if std::mem::take(&mut self.is_entry_outdated) {
             return Some((Change::Entry(pairs(&self.entry_labels)), 4 * self.entry_labels.len()));
         }
@@ -160,7 +128,7 @@ impl EndpointCopy {
             row.is_sent = true;
             self.to_update.remove(&slot);
             items += row.items();
-            endpoints.push(row.endpoint(slot));
+            endpoints.push(slot);
         }
         if !endpoints.is_empty() {
             return Some((Change::Put(endpoints), items));
@@ -168,10 +136,9 @@ impl EndpointCopy {
 
         let updated = std::iter::from_fn(|| self.to_update.pop_first());
         let updated = updated.take(ITEMS_PER_CALL / LOAD_ITEMS);
-        let loads: Vec<_> =
-            updated.filter_map(|slot| Some((slot, self.rows.get(&slot)?.load()))).collect();
-        let items = LOAD_ITEMS * loads.len();
-        (items > 0).then_some((Change::Update(loads), items))
+        let slots: Vec<Slot> = updated.collect();
+        let items = LOAD_ITEMS * slots.len();
+        (items > 0).then_some((Change::Update(slots), items))
     }
 }
 
@@ -183,10 +150,8 @@ mod tests {
         let describe = |(change, _items)| match change {
             Change::Entry(labels) => format!("entry {labels:?}"),
             Change::Remove(slots) => format!("remove {slots:?}"),
-            Change::Put(all) => format!("put {:?}", Vec::from_iter(all.iter().map(|it| it.slot))),
-            Change::Update(all) => {
-                format!("update {:?}", Vec::from_iter(all.iter().map(|it| it.0)))
-            }
+            Change::Put(slots) => format!("put {slots:?}"),
+            Change::Update(slots) => format!("update {slots:?}"),
         };
         std::iter::from_fn(|| copy.next_change()).map(describe).collect()
     }
