@@ -15,6 +15,7 @@ use super::value::{self, MILLISECOND, SECOND};
 Examples:
   quorate agent proxy http://127.0.0.1:8001 --capability llm --name gpu-1 --label zone=a
   quorate agent proxy http://127.0.0.1:8001 -c llm --health-path /health --credential-env LLM_KEY
+  quorate agent proxy http://127.0.0.1:8001 -c llm --label model=llama --retry-on 429,503
   quorate agent proxy http://127.0.0.1:8001 -c llm --metric vllm:num_requests_waiting=queue")]
 pub(crate) struct ProxyArgs {
     /// The server's base URL. Each request's path is appended to it.
@@ -39,6 +40,13 @@ pub(crate) struct ProxyArgs {
     /// Check this path of the server every second, and take no requests unless it answers 2xx.
     #[arg(long, value_name = "PATH")]
     pub(crate) health_path: Option<Text>,
+    /// Statuses with which the server says that it has not started a request, such as 429,503. Any
+    /// method then goes to another server, and this one is spared for its Retry-After.
+    #[arg(
+        long, value_name = "STATUS,…", value_delimiter = ',',
+        value_parser = clap::value_parser!(u16).range(400..600)
+    )]
+    pub(crate) retry_on: Vec<u16>,
     /// Read the server's own credential from a file, and send it as a bearer token.
     #[arg(long, value_name = "FILE", group = "credential")]
     pub(crate) credential_file: Option<PathBuf>,

@@ -3,14 +3,14 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt as _;
 use quorate_types::attestation::AttemptFailure;
 use quorate_types::http::HandedCall;
 use quorate_types::passthrough::{
-    Headers, RequestHead, ResponseHead, drop_hop_by_hop, header_text,
+    HEADER_REFUSED, Headers, RequestHead, ResponseHead, drop_hop_by_hop, header_text,
 };
 use quorate_types::text::{error_chain, printable};
 use quorate_types::worker::{OutputPart, WorkerCall};
@@ -30,6 +30,8 @@ use crate::worker_loop::persist::{OnOutage, has_ended, load, persist, persist_up
 const PART_BYTES_MAX: usize = 128 << 10;
 /// The time to read a streamed body, which may have 64 MiB.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest silence within the body of a refusal, for which its request waits before it moves on.
+const REFUSAL_IDLE_MAX: Duration = Duration::from_secs(1);
 /// The part of an error's body that the caller of an ordinary call is shown, bytes.
 const EXCERPT_BYTES: usize = 512;
 
@@ -103,13 +105,20 @@ impl Relay {
     async fn forward(&self) -> Result<(), RelayError> {
         let input = Box::pin(self.input()).await?;
         let response = self.upstream.send(self.request_head(), input).await?;
-        let head = response_head(&response);
+        let mut head = response_head(&response);
         let mut body = Body::new(response, self.upstream.idle_timeout());
+        if self.head.is_some() && self.upstream.is_refusal(head.status) {
+            mark_as_refusal(&mut head);
+            body.idle_timeout = body.idle_timeout.min(REFUSAL_IDLE_MAX);
+            // With its head, the request can move on even if the body fails.
+            self.send_part(Some(head), 0, Bytes::new(), false).await?;
+            return self.stream(None, body).await;
+        }
 
         if self.head.is_none() && !(200..300).contains(&head.status) {
             return Err(RelayError::Status { status: head.status, excerpt: body.excerpt().await });
         }
-        self.stream(head, body).await
+        self.stream(Some(head), body).await
     }
 
     async fn input(&self) -> Result<Bytes, RelayError> {
@@ -147,8 +156,11 @@ impl Relay {
     }
 
     /// Keeps one part in flight. Whatever arrives meanwhile forms the next part.
-    async fn stream(&self, head: ResponseHead, mut body: Body) -> Result<(), RelayError> {
-        let mut head = Some(head);
+    async fn stream(
+        &self,
+        mut head: Option<ResponseHead>,
+        mut body: Body,
+    ) -> Result<(), RelayError> {
         let mut offset = 0;
         loop {
             if head.is_none() {
@@ -163,6 +175,7 @@ impl Relay {
                 return Err(error.into());
             }
 
+            self.upstream.note_answer();
             let chunk = body.take_part();
             let size = chunk.len() as u64;
             let end = body.is_complete && body.unsent.is_empty();
@@ -214,7 +227,15 @@ fn response_head(response: &Response) -> ResponseHead {
         headers.retain(|(name, _value)| name != "content-length");
     }
     drop_hop_by_hop(&mut headers);
+    headers.retain(|(name, _value)| name != HEADER_REFUSED);
     ResponseHead::new(response.status().as_u16(), headers)
+}
+
+fn mark_as_refusal(head: &mut ResponseHead) {
+    let date = head.header("retry-after").and_then(|text| httpdate::parse_http_date(text).ok());
+    let until_date = date.and_then(|date| date.duration_since(SystemTime::now()).ok());
+    let pause_ms = head.retry_after_ms().map(u128::from).or(until_date.map(|it| it.as_millis()));
+    head.headers.push((HEADER_REFUSED.to_owned(), pause_ms.unwrap_or(0).to_string()));
 }
 
 /// The body of the upstream's response, and the bytes that have been read ahead.

@@ -2,6 +2,8 @@
 
 use std::convert::Infallible;
 use std::fmt::Display;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,15 +14,17 @@ use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, HOST, HeaderName, HeaderVal
 use reqwest::{Method, Request, Response, Url};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::InvalidSetting;
 use crate::http::tls;
 
 /// Connecting takes milliseconds on a LAN, and a lost SYN is resent after 1 s.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time for a health check or a scrape. A model server under load answers slowly.
+/// The time for a scrape, and the shortest silence after which a server counts as unavailable.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time for a health page, which a model server under load can queue behind its requests.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time between health checks of an available upstream.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between checks of an unavailable upstream.
@@ -71,6 +75,8 @@ pub struct UpstreamOptions {
     /// Whether requests share connections. A request that is written just as the server closes such
     /// a connection cannot be told from one that ran, and fails.
     pub reuses_connections: bool,
+    /// The statuses with which the server says that it has not started a request.
+    pub retry_on: Vec<u16>,
 }
 
 /// The reason why the upstream gave no whole response. No message has the upstream's address,
@@ -119,7 +125,10 @@ pub struct Upstream {
     credential: Option<Credential>,
     health: Option<Url>,
     idle_timeout: Duration,
+    retry_on: Vec<u16>,
     availability: watch::Sender<Availability>,
+    /// Whether the server has sent a part of a response since the monitor last looked.
+    has_answered: AtomicBool,
 }
 
 impl Upstream {
@@ -154,7 +163,9 @@ impl Upstream {
             credential: options.credential,
             health,
             idle_timeout: options.idle_timeout,
+            retry_on: options.retry_on,
             availability: watch::Sender::new(Availability::Unchecked),
+            has_answered: AtomicBool::new(false),
         })
     }
 
@@ -165,6 +176,15 @@ impl Upstream {
 
     pub(super) const fn idle_timeout(&self) -> Duration {
         self.idle_timeout
+    }
+
+    pub(super) fn is_refusal(&self, status: u16) -> bool {
+        self.retry_on.contains(&status)
+    }
+
+    /// Notes that the server has sent a part of a response, so it runs even if its health page is slow.
+    pub(super) fn note_answer(&self) {
+        self.has_answered.store(true, Ordering::Relaxed);
     }
 
     /// Sends a caller's request, and returns when the head of the response has arrived.
@@ -218,8 +238,12 @@ impl Upstream {
         })
     }
 
-    /// Reads a health or metrics page. Any status but 2xx is a failure.
+    /// Reads a metrics page. Any status but 2xx is a failure.
     pub(super) async fn get(&self, url: &Url) -> Result<Vec<u8>, String> {
+        self.get_within(url, CHECK_TIMEOUT).await
+    }
+
+    async fn get_within(&self, url: &Url, limit: Duration) -> Result<Vec<u8>, String> {
         let read = async {
             let response = self.execute(Request::new(Method::GET, url.clone())).await;
             let mut response = response.map_err(|error| error.to_string())?;
@@ -237,8 +261,8 @@ impl Upstream {
             Ok(page)
         };
 
-        let late = |_elapsed| Err(format!("no response within {CHECK_TIMEOUT:?}"));
-        let page = timeout(CHECK_TIMEOUT, read).await.unwrap_or_else(late);
+        let late = |_elapsed| Err(format!("no response within {limit:?}"));
+        let page = timeout(limit, read).await.unwrap_or_else(late);
         page.map_err(|cause| format!("GET {}: {cause}", url.path()))
     }
 
@@ -270,8 +294,17 @@ impl Upstream {
     /// Keeps the availability up to date.
     pub(super) async fn monitor(&self) -> Infallible {
         let mut availability = self.watch();
+        let mut patience = CHECK_TIMEOUT;
         loop {
-            match self.check().await {
+            let started = Instant::now();
+            let checked = self.check_while_answering(patience).await;
+            // A page that was slow is likely to be slow again, also while no request runs.
+            patience = CHECK_TIMEOUT;
+            if checked.is_ok() {
+                patience = patience.max(2 * started.elapsed());
+            }
+
+            match checked {
                 Ok(()) if self.set(Availability::Available) => {
                     tracing::info!("the upstream is available");
                 }
@@ -288,9 +321,23 @@ impl Upstream {
         }
     }
 
+    /// Waits for a check. The server is unavailable meanwhile if it sends nothing at all for `patience`.
+    async fn check_while_answering(&self, patience: Duration) -> Result<(), String> {
+        let mut check = pin!(self.check());
+        loop {
+            self.has_answered.store(false, Ordering::Relaxed);
+            if let Ok(checked) = timeout(patience, &mut check).await {
+                return checked;
+            }
+            if !self.has_answered.load(Ordering::Relaxed) {
+                self.set_unavailable(&format_args!("no response within {patience:.0?}"));
+            }
+        }
+    }
+
     async fn check(&self) -> Result<(), String> {
         if let Some(url) = &self.health {
-            return self.get(url).await.map(drop);
+            return self.get_within(url, HEALTH_TIMEOUT).await.map(drop);
         }
 
         let host = self.base.host_str().unwrap_or_default().trim_matches(['[', ']']);

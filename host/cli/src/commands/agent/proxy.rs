@@ -36,6 +36,7 @@ impl Session<'_> {
             health_path: args.health_path.as_ref().map(String::from),
             idle_timeout: args.idle_timeout,
             reuses_connections: args.reuse_connections,
+            retry_on: args.retry_on.clone(),
         };
         let upstream = Upstream::new(options).map_err(invalid)?;
         let gauges = (!args.metrics.is_empty())
