@@ -28,6 +28,19 @@ pub mod routing {
     });
 }
 
+pub mod deciding {
+    wit_bindgen::generate!({
+        path: ["wit/common", "wit/balancer-0.3.0"],
+        inline: "package quorate:sdk; world decider { export quorate:balancer/balancing@0.3.0; }",
+        world: "quorate:sdk/decider",
+        generate_all,
+        with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
+        pub_export_macro: true,
+        export_macro_name: "export_decider",
+        default_bindings_module: "quorate_sdk::exported::deciding",
+    });
+}
+
 pub mod agent {
     wit_bindgen::generate!({
         path: ["wit/common", "wit/host", "wit/agent", "wit/cluster", "wit/actions", "wit/workflow"],

@@ -37,7 +37,7 @@ pub use tournament::Tournament;
 /// Internal items used by the export macros.
 #[doc(hidden)]
 pub mod exported {
-    pub use crate::bindings::{agent, failure, handling, policy, routing};
+    pub use crate::bindings::{agent, deciding, failure, handling, policy, routing};
 }
 
 /// Creates a fault for invalid input, which is not retried.

@@ -1,4 +1,4 @@
-//! Balancers for `quorate:balancer@0.2.0`, which see who their endpoints are and what the work is.
+//! Balancers for `quorate:balancer@0.3.0`, which see their endpoints, the request and the response.
 //!
 //! A simple policy is one function and one call of [`export_routing!`](crate::export_routing):
 //!
@@ -18,18 +18,24 @@
 //! native unit tests.
 
 mod component;
+mod decision;
 mod endpoint;
 mod pool;
+mod prefix_cache;
 mod select;
 mod testing;
 mod work;
 
 #[doc(hidden)]
 pub use self::component::Component;
+pub use self::decision::{Decision, Rejection};
 pub use self::endpoint::{Endpoint, Metric};
+pub use self::prefix_cache::PrefixCache;
 pub use self::select::{least_loaded, lowest_score, rendezvous, rendezvous_hash};
 pub use self::testing::TestPool;
 pub use self::work::{Inputs, Work};
+use crate::bindings::deciding::exports::quorate::balancer::balancing as host;
+/// The bindings of `quorate:balancer@0.2.0`.
 pub use crate::bindings::routing::exports::quorate::balancer::balancing as contract;
 use crate::{Fault, Outcome};
 
@@ -51,9 +57,20 @@ pub trait Policy: Sized + 'static {
         Inputs::default()
     }
 
-    /// Chooses one of `endpoints`, which is never empty and has no particular order. With `None`,
-    /// the work waits, and the policy is asked again.
-    fn choose<'a>(&mut self, work: &Work, endpoints: &'a [Endpoint]) -> Option<&'a Endpoint>;
+    /// Chooses one of `endpoints`, which is never empty, has no skipped endpoint, and has no
+    /// particular order. With `None`, the work waits, and the policy is asked again.
+    fn choose<'a>(&mut self, work: &Work, endpoints: &'a [Endpoint]) -> Option<&'a Endpoint> {
+        least_loaded(work, endpoints)
+    }
+
+    /// Implement this in place of [`Policy::choose`] to reject work. `endpoints` ends with the
+    /// [skipped](Endpoint::is_skipped) ones, so that you can tell a busy server from a missing one.
+    fn decide<'a>(&mut self, work: &Work, endpoints: &'a [Endpoint]) -> Decision<'a> {
+        match &endpoints[..endpoints.partition_point(|endpoint| !endpoint.is_skipped())] {
+            [] => Decision::Wait,
+            allowed => self.choose(work, allowed).into(),
+        }
+    }
 
     /// Reports the end of an attempt, unless its endpoint has left the pool.
     fn observe(&mut self, _endpoint: &Endpoint, _observation: &Observation) {}
@@ -73,8 +90,12 @@ pub trait Policy: Sized + 'static {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Observation {
-    /// How the attempt ended.
+    /// How the attempt ended. A 4xx status is `Refused`.
     pub outcome: Outcome,
+    /// The status of an HTTP response.
+    pub status: Option<u16>,
+    /// The delay in that response's `Retry-After`.
+    pub retry_after_ms: Option<u32>,
     /// The time until the first byte of an HTTP response's body, or else until the end of the
     /// work, in microseconds. 0 if the work never started.
     pub latency_us: u64,
@@ -102,11 +123,12 @@ fn set<T>(pairs: &mut Vec<(String, T)>, name: &str, value: T) {
 /// |---|---|
 /// | `export_routing!("name", score = f)` | `fn(&Work, &Endpoint) -> Option<f64>`, applied by [`lowest_score`](crate::routing::lowest_score) |
 /// | `export_routing!("name", choose = f)` | `fn<'a>(&Work, &'a [Endpoint]) -> Option<&'a Endpoint>` |
+/// | `export_routing!("name", decide = f)` | `fn<'a>(&Work, &'a [Endpoint]) -> Decision<'a>`, as in [`Policy::decide`](crate::routing::Policy::decide) |
 /// | `export_routing!(Type)` | An implementation of [`Policy`](crate::routing::Policy) |
 ///
-/// The first two forms define the type `ExportedPolicy`, for [`TestPool`](crate::routing::TestPool).
-/// They take the optional [`Inputs`](crate::routing::Inputs) as further arguments: `metrics = true`,
-/// `labels = ["tier"]`, `headers = ["x-user"]`, `prefix_blocks = 8` and `block_bytes = 256`.
+/// The first three forms define the type `ExportedPolicy`, for [`TestPool`](crate::routing::TestPool).
+/// They take the optional [`Inputs`](crate::routing::Inputs) as further arguments, such as
+/// `metrics = true`, `headers = ["x-user"]` and `attributes = ["body:/model"]`.
 #[macro_export]
 macro_rules! export_routing {
     ($name:literal, score = $score:expr $(, $input:ident = $value:expr)* $(,)?) => {
@@ -119,6 +141,28 @@ macro_rules! export_routing {
         );
     };
     ($name:literal, choose = $choose:expr $(, $input:ident = $value:expr)* $(,)?) => {
+        $crate::export_routing!(@function $name, [$($input = $value),*], {
+            fn choose<'a>(
+                &mut self,
+                work: &$crate::routing::Work,
+                endpoints: &'a [$crate::routing::Endpoint],
+            ) -> ::core::option::Option<&'a $crate::routing::Endpoint> {
+                ($choose)(work, endpoints)
+            }
+        });
+    };
+    ($name:literal, decide = $decide:expr $(, $input:ident = $value:expr)* $(,)?) => {
+        $crate::export_routing!(@function $name, [$($input = $value),*], {
+            fn decide<'a>(
+                &mut self,
+                work: &$crate::routing::Work,
+                endpoints: &'a [$crate::routing::Endpoint],
+            ) -> $crate::routing::Decision<'a> {
+                ($decide)(work, endpoints)
+            }
+        });
+    };
+    (@function $name:literal, [$($input:ident = $value:expr),*], { $method:item }) => {
         struct ExportedPolicy;
 
         impl $crate::routing::Policy for ExportedPolicy {
@@ -134,13 +178,7 @@ macro_rules! export_routing {
                 $crate::routing::Inputs::default()$(.$input($value))*
             }
 
-            fn choose<'a>(
-                &mut self,
-                work: &$crate::routing::Work,
-                endpoints: &'a [$crate::routing::Endpoint],
-            ) -> ::core::option::Option<&'a $crate::routing::Endpoint> {
-                ($choose)(work, endpoints)
-            }
+            $method
         }
 
         $crate::export_routing!(ExportedPolicy);
@@ -148,8 +186,8 @@ macro_rules! export_routing {
     ($policy:ty) => {
         #[doc(hidden)]
         type QuorateComponent = $crate::routing::Component<$policy>;
-        $crate::exported::routing::export_router!(
-            QuorateComponent with_types_in $crate::exported::routing
+        $crate::exported::deciding::export_decider!(
+            QuorateComponent with_types_in $crate::exported::deciding
         );
     };
 }

@@ -1,4 +1,4 @@
-//! The balancer API for `quorate:balancer@0.2.0`, as a policy's author uses it.
+//! The balancer API for `quorate:balancer@0.3.0`, as a policy's author uses it.
 
 use std::collections::BTreeSet;
 

@@ -65,8 +65,16 @@ static BUILTINS: [Builtin; 19] = [
     builtin!("dev-echo", Agent),
 ];
 
-/// Components for tests, built from `plugins/testing/`. They are not in [`all`].
+/// Components for tests, built from `plugins/testing/` and `plugins/examples/`. They are not in [`all`].
 pub mod testing {
+    /// The balancer `fragile`, which routes by model and traps when a request asks it to.
+    pub const FRAGILE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/fragile.wasm"));
+    /// The example balancer `by-model`.
+    pub const BY_MODEL: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/by-model.wasm"));
+    /// The example balancer `own-first`.
+    pub const OWN_FIRST: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/own-first.wasm"));
+    /// The example balancer `reserved`.
+    pub const RESERVED: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/reserved.wasm"));
     /// The failure policy `misbehaving`, whose configuration selects its faults.
     pub const MISBEHAVING: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/misbehaving.wasm"));
     /// The agent `always-fails`, which has the capability `echo` and fails all work.
@@ -103,7 +111,7 @@ mod tests {
     #[test]
     fn builtins_are_small_and_have_minimal_imports() {
         for builtin in all() {
-            assert!(builtin.bytes.len() < 64 * 1024, "{}: {}", builtin.name, builtin.bytes.len());
+            assert!(builtin.bytes.len() < 72 * 1024, "{}: {}", builtin.name, builtin.bytes.len());
             let imports = ComponentInfo::read(builtin.bytes).unwrap().imports;
             let granted: &[&str] = match (builtin.world, builtin.name) {
                 (World::Balancer | World::Failure, _) | (World::Agent, "dev-echo") => {

@@ -45,8 +45,12 @@ const RUST_BALANCER: &[TemplateFile] = sourced!(
     "sdk/src/splitmix.rs" from "sdk/src/splitmix.rs",
     "sdk/src/routing.rs" from "sdk/src/routing.rs",
     "sdk/src/routing/component.rs" from "sdk/src/routing/component.rs",
+    "sdk/src/routing/decision.rs" from "sdk/src/routing/decision.rs",
     "sdk/src/routing/endpoint.rs" from "sdk/src/routing/endpoint.rs",
     "sdk/src/routing/pool.rs" from "sdk/src/routing/pool.rs",
+    "sdk/src/routing/prefix_cache.rs" from "sdk/src/routing/prefix_cache.rs",
+    "sdk/src/routing/prefix_cache/popularity.rs" from "sdk/src/routing/prefix_cache/popularity.rs",
+    "sdk/src/routing/prefix_cache/tests.rs" from "sdk/src/routing/prefix_cache/tests.rs",
     "sdk/src/routing/select.rs" from "sdk/src/routing/select.rs",
     "sdk/src/routing/testing.rs" from "sdk/src/routing/testing.rs",
     "sdk/src/routing/work.rs" from "sdk/src/routing/work.rs"
@@ -132,7 +136,7 @@ pub(super) fn runtime(lang: Lang) -> &'static [TemplateFile] {
 pub(super) fn wit(world: World) -> &'static [TemplateFile] {
     match world {
         World::Balancer => contract!(
-            "balancing.wit" from "balancer-0.2.0/balancing.wit",
+            "balancing.wit" from "balancer-0.3.0/balancing.wit",
             "deps/common/types.wit" from "common/types.wit"
         ),
         World::Failure => contract!(

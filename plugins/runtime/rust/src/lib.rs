@@ -5,15 +5,18 @@ pub mod routing;
 pub mod splitmix;
 
 mod bindings {
-    pub mod routing {
+    // A project has one version of the interface, for which the SDK has two names.
+    pub use deciding as routing;
+
+    pub mod deciding {
         wit_bindgen::generate!({
             path: "../wit",
             world: "policy",
             generate_all,
             additional_derives: [PartialEq],
             pub_export_macro: true,
-            export_macro_name: "export_router",
-            default_bindings_module: "quorate_sdk::exported::routing",
+            export_macro_name: "export_decider",
+            default_bindings_module: "quorate_sdk::exported::deciding",
         });
     }
 }
@@ -25,7 +28,7 @@ pub use splitmix::SplitMix64;
 /// Internal items used by the export macro.
 #[doc(hidden)]
 pub mod exported {
-    pub use crate::bindings::routing;
+    pub use crate::bindings::deciding;
 }
 
 /// Creates a fault for invalid input, which is not retried.

@@ -1,6 +1,6 @@
 //! An agent, as a policy sees it.
 
-use super::{Labels, contract, find, set};
+use super::{Labels, find, host, set};
 use crate::{Slot, SplitMix64};
 
 /// An agent that can take the work.
@@ -26,6 +26,7 @@ pub struct Endpoint {
     pub success_ppm: u32,
     pub(super) slot: Slot,
     pub(super) metrics: Vec<(String, Option<f64>)>,
+    pub(super) is_skipped: bool,
     is_stale: bool,
     labels: Labels,
     node_labels: Labels,
@@ -49,6 +50,20 @@ impl Endpoint {
     #[inline]
     pub fn label(&self, name: &str) -> Option<&str> {
         find(&self.labels, name).map(String::as_str).or_else(|| self.node_label(name))
+    }
+
+    /// Whether a label is a comma-separated list that has `item`, as `model=a,b` has `b`.
+    pub fn label_has(&self, name: &str, item: &str) -> bool {
+        // Splitting bytes keeps the code of a string search out of every component.
+        let list = self.label(name).unwrap_or_default().as_bytes();
+        !item.is_empty() && list.split(|byte| *byte == b',').any(|one| one == item.as_bytes())
+    }
+
+    /// Whether this attempt cannot go here: the agent is busy, has asked for a pause, or has been
+    /// tried. The functions that select an endpoint pass over such ones.
+    #[inline]
+    pub fn is_skipped(&self) -> bool {
+        self.is_skipped
     }
 
     /// Returns a label of the node that hosts the agent, or at which the worker registered.
@@ -77,7 +92,7 @@ impl Endpoint {
         }
     }
 
-    pub(super) fn from_host(endpoint: contract::Endpoint) -> Self {
+    pub(super) fn from_host(endpoint: host::Endpoint) -> Self {
         Self {
             id: endpoint.id,
             name: endpoint.name,
@@ -89,6 +104,7 @@ impl Endpoint {
             latency_us: endpoint.load.latency_us,
             success_ppm: endpoint.load.success_ppm,
             slot: endpoint.slot,
+            is_skipped: false,
             is_stale: endpoint.metrics.as_ref().is_some_and(|report| report.stale),
             metrics: endpoint.metrics.map(|report| report.values).unwrap_or_default(),
             labels: endpoint.labels,
@@ -96,7 +112,7 @@ impl Endpoint {
         }
     }
 
-    pub(super) fn set_load(&mut self, load: contract::Load) {
+    pub(super) fn set_load(&mut self, load: host::Load) {
         self.in_flight = load.in_flight;
         self.total_in_flight = load.total_in_flight;
         self.latency_us = load.latency_us;
@@ -120,6 +136,7 @@ impl Endpoint {
             latency_us: 0,
             success_ppm: 1_000_000,
             slot: 0,
+            is_skipped: false,
             metrics: Vec::new(),
             is_stale: false,
             labels: Labels::new(),

@@ -5,7 +5,7 @@
 
 use std::rc::Rc;
 
-use super::{Endpoint, Labels, Observation, Policy, Work, contract};
+use super::{Decision, Endpoint, Labels, Observation, Policy, Rejection, Work, host};
 use crate::{Fault, Slot, Snapshot, SplitMix64};
 
 const SNAPSHOT_BYTES_MAX: usize = 1 << 20;
@@ -78,7 +78,7 @@ impl<P: Policy> Pool<P> {
         }
     }
 
-    pub(super) fn pick(&mut self, work: contract::Work) -> Option<Slot> {
+    pub(super) fn pick(&mut self, work: host::Work) -> host::Decision {
         let mut skipped: Vec<usize> = Vec::new();
         for index in work.skip.iter().filter_map(|slot| self.position(*slot).ok()) {
             // Inserting in order keeps the code of a sort out of every component.
@@ -89,24 +89,30 @@ impl<P: Policy> Pool<P> {
 
         let total = self.endpoints.len();
         let allowed = total - skipped.len();
-        if allowed == 0 {
-            return None;
-        }
 
         // Swapping the skipped endpoints to the end leaves a plain slice, and copies no others.
         let swaps = skipped.iter().copied().zip(allowed..total);
         for (index, end) in swaps.clone().rev() {
+            self.endpoints[index].is_skipped = true;
             self.endpoints.swap(index, end);
         }
 
         let work = Work::from_host(work, Rc::clone(&self.entry_labels), self.random.draw());
-        let chosen = self.policy.choose(&work, &self.endpoints[..allowed]);
-        let slot = chosen.map(|endpoint| endpoint.slot);
+        let decision = match self.policy.decide(&work, &self.endpoints) {
+            Decision::Endpoint(chosen) if !chosen.is_skipped => {
+                host::Decision::Endpoint(chosen.slot)
+            }
+            Decision::Endpoint(_) | Decision::Wait => host::Decision::Wait,
+            Decision::Reject(Rejection { status, message, retry_after_ms }) => {
+                host::Decision::Reject(host::Rejection { status, message, retry_after_ms })
+            }
+        };
 
         for (index, end) in swaps {
             self.endpoints.swap(index, end);
+            self.endpoints[index].is_skipped = false;
         }
-        slot
+        decision
     }
 
     pub(super) fn observe(&mut self, slot: Slot, observation: &Observation) {

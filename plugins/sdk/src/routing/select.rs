@@ -1,4 +1,5 @@
-//! Common ways to select one endpoint. Each takes a slice or a filtered iterator.
+//! Common ways to select one endpoint. Each takes a slice or a filtered iterator, and passes over
+//! the endpoints that are skipped.
 
 use core::cmp::Ordering;
 
@@ -17,7 +18,7 @@ pub fn lowest_score<'a>(
     let mut best_rank = (f64::INFINITY, u32::MAX, u32::MAX);
     let mut ties = 0;
 
-    for endpoint in endpoints {
+    for endpoint in endpoints.into_iter().filter(|endpoint| !endpoint.is_skipped) {
         let Some(score) = score(endpoint) else { continue };
         // The total lags behind this node's own picks, so those break its ties.
         let rank = (score, endpoint.total_in_flight, endpoint.in_flight);
@@ -58,7 +59,7 @@ pub fn rendezvous<'a>(
     let mut best = None;
     let mut best_distance = f64::INFINITY;
 
-    for endpoint in endpoints {
+    for endpoint in endpoints.into_iter().filter(|endpoint| !endpoint.is_skipped) {
         // The lowest of exponentially distributed distances wins in proportion to its rate.
         let uniform = ((rendezvous_hash(key, endpoint.id) >> 11) + 1) as f64 / (1_u64 << 53) as f64;
         let weight = f64::from(endpoint.weight);

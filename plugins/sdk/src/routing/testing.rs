@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::pool::Pool;
-use super::{Endpoint, Observation, Policy, Work, contract, set};
+use super::{Endpoint, Observation, Policy, Rejection, Work, host, set};
 use crate::{Fault, Outcome, Slot, Snapshot};
 
 /// Drives a policy as a node does, and refers to endpoints by name.
@@ -13,7 +13,7 @@ use crate::{Fault, Outcome, Slot, Snapshot};
 /// pick as in flight until [`TestPool::finish`]. Its methods panic on an unknown name.
 pub struct TestPool<P> {
     pool: Pool<P>,
-    inputs: contract::Inputs,
+    inputs: host::Inputs,
     slots: BTreeMap<String, Slot>,
     next_slot: Slot,
 }
@@ -79,31 +79,60 @@ impl<P: Policy> TestPool<P> {
         found.unwrap_or_else(|| panic!("the pool has no endpoint named {name:?}"))
     }
 
-    /// Returns the name of the chosen endpoint, or `None` if the work would wait.
+    /// Returns the name of the chosen endpoint, or `None` if the work would wait or be rejected.
     pub fn pick(&mut self, work: Work) -> Option<&str> {
         self.pick_except(work, &[])
     }
 
     /// Like [`Self::pick`], after the endpoints in `skip` were busy or have failed.
     pub fn pick_except(&mut self, work: Work, skip: &[&str]) -> Option<&str> {
-        let mut work = work.into_host(&self.inputs);
-        work.skip = skip.iter().map(|name| self.endpoint(name).slot).collect();
-
-        let slot = self.pool.pick(work)?;
+        let host::Decision::Endpoint(slot) = self.decide(work, skip) else { return None };
         let endpoint = self.pool.endpoint(slot)?;
         endpoint.in_flight += 1;
         endpoint.total_in_flight += 1;
         Some(&endpoint.name)
     }
 
+    /// Returns the policy's rejection of the work, if that is its decision.
+    pub fn rejection(&mut self, work: Work, skip: &[&str]) -> Option<Rejection> {
+        let host::Decision::Reject(rejection) = self.decide(work, skip) else { return None };
+        let host::Rejection { status, message, retry_after_ms } = rejection;
+        Some(Rejection { status, message, retry_after_ms })
+    }
+
+    fn decide(&mut self, work: Work, skip: &[&str]) -> host::Decision {
+        let mut work = work.into_host(&self.inputs);
+        work.skip = skip.iter().map(|name| self.endpoint(name).slot).collect();
+        self.pool.pick(work)
+    }
+
     /// Ends one attempt on an endpoint, and reports it to the policy.
     pub fn finish(&mut self, name: &str, outcome: Outcome, latency_us: u64) {
+        let duration_us = latency_us;
+        let ended =
+            Observation { outcome, status: None, retry_after_ms: None, latency_us, duration_us };
+        self.end(name, &ended);
+    }
+
+    /// Ends one attempt with an HTTP response that refuses it, such as 429.
+    pub fn refuse(&mut self, name: &str, status: u16, retry_after_ms: Option<u32>) {
+        let ended = Observation {
+            outcome: Outcome::Refused,
+            status: Some(status),
+            retry_after_ms,
+            latency_us: 0,
+            duration_us: 0,
+        };
+        self.end(name, &ended);
+    }
+
+    fn end(&mut self, name: &str, ended: &Observation) {
         let endpoint = self.endpoint(name);
         endpoint.in_flight = endpoint.in_flight.saturating_sub(1);
         endpoint.total_in_flight = endpoint.total_in_flight.saturating_sub(1);
 
         let slot = endpoint.slot;
-        self.pool.observe(slot, &Observation { outcome, latency_us, duration_us: latency_us });
+        self.pool.observe(slot, ended);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use super::{Labels, contract, find, set};
+use super::{Labels, contract, find, host, set};
 
 /// One attempt of a call or a task.
 #[derive(Clone, Debug)]
@@ -29,6 +29,7 @@ pub struct Work {
     pub(super) entry_labels: Rc<Labels>,
     labels: Labels,
     headers: Labels,
+    attributes: Labels,
 }
 
 impl Work {
@@ -44,15 +45,25 @@ impl Work {
         found.map(|(_, value)| value.as_str())
     }
 
+    /// Returns an attribute, such as `caller` or `body:/model`. The policy must name it in
+    /// `attributes`.
+    #[inline]
+    pub fn attribute(&self, name: &str) -> Option<&str> {
+        find(&self.attributes, name).map(String::as_str)
+    }
+
     /// Returns a label of the node that received the call. A task has none.
     #[inline]
     pub fn entry_label(&self, name: &str) -> Option<&str> {
         find(&self.entry_labels, name).map(String::as_str)
     }
 
-    pub(super) fn from_host(work: contract::Work, entry_labels: Rc<Labels>, random: u64) -> Self {
+    pub(super) fn from_host(work: host::Work, entry_labels: Rc<Labels>, random: u64) -> Self {
         Self {
-            kind: work.kind,
+            kind: match work.kind {
+                host::WorkKind::Call => contract::WorkKind::Call,
+                host::WorkKind::Task => contract::WorkKind::Task,
+            },
             key: work.key,
             cost: work.cost,
             size: work.size,
@@ -64,18 +75,23 @@ impl Work {
             entry_labels,
             labels: work.labels,
             headers: work.headers,
+            attributes: work.attributes,
         }
     }
 
     /// Converts the work as a node would pass it: without the inputs that are not in `wanted`.
-    pub(super) fn into_host(mut self, wanted: &contract::Inputs) -> contract::Work {
+    pub(super) fn into_host(mut self, wanted: &host::Inputs) -> host::Work {
         self.labels.retain(|(name, _)| wanted.labels.contains(name));
         self.headers
             .retain(|(name, _)| wanted.headers.iter().any(|one| one.eq_ignore_ascii_case(name)));
+        self.attributes.retain(|(name, _)| wanted.attributes.contains(name));
         self.prefix.truncate(wanted.prefix_blocks as usize);
 
-        contract::Work {
-            kind: self.kind,
+        host::Work {
+            kind: match self.kind {
+                contract::WorkKind::Call => host::WorkKind::Call,
+                contract::WorkKind::Task => host::WorkKind::Task,
+            },
             key: self.key,
             cost: self.cost,
             size: self.size,
@@ -83,6 +99,7 @@ impl Work {
             attempt: self.attempt,
             labels: self.labels,
             headers: self.headers,
+            attributes: self.attributes,
             prefix: self.prefix,
             skip: Vec::new(),
             now_ms: self.now_ms,
@@ -106,6 +123,7 @@ impl Default for Work {
             entry_labels: Rc::default(),
             labels: Labels::new(),
             headers: Labels::new(),
+            attributes: Labels::new(),
         }
     }
 }
@@ -128,6 +146,12 @@ impl Work {
         self
     }
 
+    /// Sets an attribute.
+    pub fn with_attribute(mut self, name: &str, value: &str) -> Self {
+        set(&mut self.attributes, name, value.to_owned());
+        self
+    }
+
     /// Sets an HTTP header.
     pub fn with_header(mut self, name: &str, value: &str) -> Self {
         set(&mut self.headers, &name.to_ascii_lowercase(), value.to_owned());
@@ -137,14 +161,18 @@ impl Work {
 
 /// The optional inputs that a policy asks for. The others stay empty, and cost nothing.
 #[derive(Clone, Debug)]
-pub struct Inputs(pub(super) contract::Inputs);
+pub struct Inputs(pub(super) host::Inputs);
 
 impl Default for Inputs {
     fn default() -> Self {
-        Self(contract::Inputs {
+        Self(host::Inputs {
             metrics: false,
             labels: Vec::new(),
             headers: Vec::new(),
+            attributes: Vec::new(),
+            recorded: Vec::new(),
+            prefix_fields: Vec::new(),
+            ignored_keys: Vec::new(),
             prefix_blocks: 0,
             block_bytes: 256,
         })
@@ -170,7 +198,32 @@ impl Inputs {
         self
     }
 
-    /// Asks for the hashes of up to 1,024 blocks at the start of the input.
+    /// Asks for up to 32 attributes: `method`, `path`, `caller`, and JSON pointers into the input
+    /// such as `body:/model`.
+    pub fn attributes(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.0.attributes = names.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Lets nodes record these `body:` attributes, for `policy explain` and `policy replay`.
+    pub fn recorded(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.0.recorded = names.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Has the values at these JSON pointers hashed, in this order, in place of the input's bytes.
+    pub fn prefix_fields(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.0.prefix_fields = names.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Leaves these keys out of those values.
+    pub fn ignored_keys(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.0.ignored_keys = names.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Asks for the hashes of up to 2,048 blocks at the start of the input.
     pub fn prefix_blocks(mut self, count: u32) -> Self {
         self.0.prefix_blocks = count;
         self

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_policy::{Balancer, Feature, Slot, Work};
+use quorate_policy::{Balancer, BodyFields, Feature, Slot, Work};
 use quorate_types::member::Labels;
 use quorate_types::routing::{EndpointDetails, EndpointIdentity, WorkInputs};
 use quorate_wasm::{ComponentBalancer, PolicyComponent, PolicyHost, PolicyLimits, builtin};
@@ -55,7 +55,8 @@ fn route(policy: &mut ComponentBalancer, endpoints: usize, system: &str, user: &
     let body = format!(
         r#"{{"messages":[{{"role":"system","content":"{system}"}},{{"role":"user","content":"{user}"}}]}}"#
     );
-    let prefix = policy.inputs().unwrap().prefix_of(body.as_bytes());
+    let prefix =
+        BodyFields::read(policy.inputs().unwrap(), body.as_bytes()).prefix.unwrap_or_default();
     let budget = PolicyLimits::hot().fuel_for_items(endpoints + prefix.len());
 
     let work = Work { inputs: WorkInputs { prefix, ..WorkInputs::default() }, ..Work::default() };
@@ -76,7 +77,7 @@ fn zone_keeps_calls_local_among_a_thousand_endpoints() {
 #[test]
 fn prefix_cache_separates_conversations_after_any_system_prompt() {
     let component = admit("prefix-cache");
-    for (endpoints, system_bytes) in [(2, 100), (8, 20_000), (8, 130_000), (1_000, 2_000)] {
+    for (endpoints, system_bytes) in [(2, 100), (8, 20_000), (8, 150_000), (1_000, 2_000)] {
         let mut policy = open(&component, endpoints);
         let system = "s".repeat(system_bytes);
         let mut ask = |conversation: u32, turns: usize| {
@@ -95,5 +96,20 @@ fn prefix_cache_separates_conversations_after_any_system_prompt() {
             }
         }
         assert!(used.len() >= usize::try_from(endpoints.min(100)).unwrap(), "{system_bytes}");
+    }
+}
+
+#[test]
+fn prefix_cache_spreads_short_questions_after_a_system_prompt_of_any_length() {
+    let component = admit("prefix-cache");
+    for system_bytes in [20_480, 150_000, 300_000] {
+        let mut policy = open(&component, 8);
+        let system = "s".repeat(system_bytes);
+        let mut counts = [0; 8];
+        for question in 0..400 {
+            let slot = route(&mut policy, 8, &system, &format!("{question}?"));
+            counts[usize::try_from(slot).unwrap()] += 1;
+        }
+        assert!(counts.iter().all(|count| *count < 75), "{system_bytes}: {counts:?}");
     }
 }

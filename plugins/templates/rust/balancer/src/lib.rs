@@ -7,7 +7,7 @@ fn score(_work: &Work, endpoint: &Endpoint) -> Option<f64> {
     Some(f64::from(endpoint.total_in_flight))
 }
 
-// Ask for optional inputs here, such as `metrics = true` or `headers = ["x-user"]`.
+// Ask for optional inputs here, such as `metrics = true` or `attributes = ["body:/model"]`.
 quorate_sdk::export_routing!("my-plugin", score = score);
 
 #[cfg(test)]

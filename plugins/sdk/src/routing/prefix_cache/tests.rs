@@ -1,9 +1,8 @@
 use std::collections::BTreeSet;
 
-use quorate_sdk::routing::TestPool;
-use quorate_sdk::{Outcome, SplitMix64};
-
 use super::*;
+use crate::routing::TestPool;
+use crate::{Outcome, SplitMix64};
 
 type Pool = TestPool<PrefixCache>;
 

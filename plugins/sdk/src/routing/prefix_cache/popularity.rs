@@ -8,12 +8,12 @@
 
 use std::collections::VecDeque;
 
-use quorate_sdk::{Fault, invalid};
+use crate::{Fault, invalid};
 
-/// The number of recent requests that are kept, at up to 4 KiB each. The oldest is dropped.
+/// The number of recent requests that are kept, at up to 8 KiB each. The oldest is dropped.
 const WINDOW: usize = 512;
 /// The fewest diverging requests that make a prefix popular. A conversation leaves a few dead ends
-/// of its own, because the JSON after its last message is replaced in the next turn.
+/// of its own, because the last block of each turn is incomplete.
 const DIVERGING_MIN: usize = 8;
 /// A prefix stays popular for this many requests after it last met half of the threshold.
 const LIFETIME: u32 = 2048;
