@@ -11,7 +11,7 @@ struct LeastUsed {
 impl Balancer for LeastUsed {
     const NAME: &'static str = "least-used";
     const STATE_SCHEMA: u32 = 0x4c55_0001;
-    const FEATURES: &'static [&'static str] = &["in-flight"];
+    const FEATURES: &'static [&'static str] = &["total-in-flight"];
 
     fn open(_: &Config, _: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
         if prior.is_some_and(|prior| !prior.body.is_empty()) {

@@ -14,6 +14,10 @@ const ALL_INDEXES: [usize; CHOICES_MAX] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11,
 const IN_FLIGHT_MAX: u64 = 65_535;
 const ONE_PPM: u32 = 1_000_000;
 const SUCCESS_PPM_MIN: u32 = 62_500;
+/// A reply this many times slower than the estimate is believed only if it is not the first.
+const OUTLIER_FACTOR: u32 = 4;
+/// The success of an endpoint that has had no outlier or failure in its last five replies.
+const TRUSTED_PPM: u32 = 937_500;
 const HALVINGS_MAX: u64 = 31;
 const RECORD_LEN: usize = 20;
 
@@ -56,13 +60,20 @@ impl Endpoint {
         (self.in_flight + 1) * u64::from(latency_us) * self.aged_penalty(halvings)
     }
 
-    fn learn(&mut self, halvings: u64, latency_us: u64, outcome: Outcome) {
+    fn learn(&mut self, halvings: u64, latency_us: u64, mut outcome: Outcome, neighbours_us: u32) {
         let mut latency = self.latency_us >> halvings;
         if self.latency_us > 0 {
             latency = latency.max(1);
         }
         let mut success = aged(self.success_ppm, halvings);
         let sample = u32::try_from(latency_us).unwrap_or(u32::MAX).max(1);
+
+        let usual = if self.latency_us > 0 { self.latency_us } else { neighbours_us };
+        let is_outlier = usual > 0 && sample / OUTLIER_FACTOR > usual;
+        if outcome == Outcome::Ok && is_outlier && success >= TRUSTED_PPM {
+            outcome = Outcome::Refused;
+        }
+
         match outcome {
             Outcome::Ok if sample < latency => latency -= (latency - sample).div_ceil(8),
             Outcome::Ok | Outcome::Timeout => latency = latency.max(sample),
@@ -294,10 +305,13 @@ impl Balancer for PeakEwma {
 
     fn ended(&mut self, index: usize, latency_us: u64, outcome: Outcome) {
         let halvings = self.halvings(self.endpoints[index].at);
+        let latency_at = |index| self.endpoints.get(index).map_or(0, |it: &Endpoint| it.latency_us);
+        let neighbours_us = latency_at(index.wrapping_sub(1)).max(latency_at(index + 1));
+
         let endpoint = &mut self.endpoints[index];
         endpoint.in_flight = endpoint.in_flight.saturating_sub(1);
         if outcome != Outcome::Unused {
-            endpoint.learn(halvings, latency_us, outcome);
+            endpoint.learn(halvings, latency_us, outcome, neighbours_us);
             self.tick += 1;
             endpoint.at = self.tick;
         }

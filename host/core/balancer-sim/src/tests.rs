@@ -174,10 +174,13 @@ fn adaptive_policies_win_when_endpoints_differ() {
             assert!(name == "round-robin" || figures.errors_ppm.median < 1_000, "{name}");
             figures.p99_us.median
         };
-        let behind = ["round-robin", "least-used"].map(p99_us);
-        for name in ["peak-ewma", "prequal", "bandit"] {
+        let behind = p99_us("round-robin");
+        for name in ["peak-ewma", "prequal", "bandit", "least-used"] {
             let ahead = p99_us(name);
-            assert!(behind.iter().all(|other| ahead < *other), "{name}: {ahead} µs, {behind:?}");
+            assert!(3 * ahead < 2 * behind, "{name}: {ahead} µs, round-robin: {behind} µs");
+        }
+        if scenario == Scenario::Heterogeneous {
+            assert!(p99_us("peak-ewma") < p99_us("least-used"), "latency says more than load");
         }
     }
 }

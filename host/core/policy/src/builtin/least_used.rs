@@ -11,15 +11,14 @@ pub const STATE_SCHEMA: u32 = 0x4c55_0001;
 impl Row for i64 {
     fn set(&mut self, feature: Feature, value: i64) {
         match feature {
-            Feature::InFlight => *self = value.max(0),
+            Feature::InFlight | Feature::TotalInFlight => *self = value.max(0),
             Feature::Load
             | Feature::LatencyUs
             | Feature::SuccessPpm
             | Feature::Weight
             | Feature::Capacity
             | Feature::Local
-            | Feature::Id
-            | Feature::TotalInFlight => {}
+            | Feature::Id => {}
         }
     }
 }
@@ -54,7 +53,7 @@ impl LeastUsed {
         if prior.is_some_and(|prior| !prior.body.is_empty()) {
             return Err(wrong_length());
         }
-        let descriptor = descriptor("least-used", STATE_SCHEMA, &[Feature::InFlight]);
+        let descriptor = descriptor("least-used", STATE_SCHEMA, &[Feature::TotalInFlight]);
         let applied = prior.map_or(0, |prior| prior.applied);
         Ok(Self { descriptor, table: EndpointTable::default(), applied })
     }
@@ -100,7 +99,7 @@ mod tests {
         let ended = Observation::new(0, 0, Outcome::Unused);
         policy.observe(&[ended]).unwrap();
         assert_eq!(policy.pick(0, 1), Ok(Some(0)));
-        policy.patch(Feature::InFlight, &[0, 1], &[1, 0]).unwrap();
+        policy.patch(Feature::TotalInFlight, &[0, 1], &[1, 0]).unwrap();
         assert_eq!(policy.pick(0, 1), Ok(Some(1)));
     }
 
@@ -109,8 +108,8 @@ mod tests {
         let mut policy = LeastUsed::open(None).unwrap();
         policy.replace(1, &[0, 1], &[0, 5]).unwrap();
         for rejected in [
-            policy.patch(Feature::InFlight, &[0, 2], &[9, 9]),
-            policy.patch(Feature::InFlight, &[0, 1], &[9]),
+            policy.patch(Feature::TotalInFlight, &[0, 2], &[9, 9]),
+            policy.patch(Feature::TotalInFlight, &[0, 1], &[9]),
             policy.patch(Feature::Load, &[0], &[9]),
             policy.replace(2, &[1, 0], &[9, 9]),
             policy.replace(2, &[0, 1], &[9]),

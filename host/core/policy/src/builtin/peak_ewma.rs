@@ -28,6 +28,10 @@ const ONE_PPM: u64 = 1_000_000;
 const SUCCESS_PPM_MIN: u64 = 62_500;
 /// The penalty of a slot that always succeeds.
 const PENALTY_MIN: u64 = 256;
+/// A reply this many times slower than the estimate is believed only if it is not the first.
+const OUTLIER_FACTOR: u64 = 4;
+/// The success of a slot that has had no outlier or failure in its last five replies.
+const TRUSTED_PPM: u64 = 937_500;
 /// An estimate is not halved more often than it has bits.
 const HALVINGS_MAX: u64 = 31;
 /// Snapshot sizes in bytes: the header, and each slot.
@@ -191,6 +195,14 @@ impl PeakEwma {
         sampled
     }
 
+    /// The higher known latency of the rows before and after a slot's.
+    fn neighbours_us(&self, slot: Slot) -> Option<u64> {
+        let rows = self.table.rows();
+        let index = rows.partition_point(|(other, _)| *other < slot);
+        let beside = [index.checked_sub(1), Some(index + 1)].into_iter().flatten();
+        beside.filter_map(|index| rows.get(index)?.1.latency_us).max()
+    }
+
     fn find_locals(&mut self) {
         let rows = self.table.rows().iter().enumerate();
         self.locals = rows.filter(|(_, (_, row))| row.is_local).map(|(index, _)| index).collect();
@@ -290,7 +302,12 @@ impl Balancer for PeakEwma {
             let mut estimate = before;
             if end.outcome != Outcome::Unused {
                 estimate = before.aged(self.halvings(before.at));
-                estimate.learn(end.latency_us, end.outcome);
+                let usual_us = before.latency_us.or_else(|| self.neighbours_us(end.slot));
+                let sample = end.latency_us.min(LATENCY_US_MAX);
+                let is_doubted = end.outcome == Outcome::Ok
+                    && estimate.success_ppm >= TRUSTED_PPM
+                    && usual_us.is_some_and(|usual_us| sample / OUTLIER_FACTOR > usual_us);
+                estimate.learn(sample, if is_doubted { Outcome::Refused } else { end.outcome });
                 self.tick += 1;
                 estimate.at = self.tick;
             }

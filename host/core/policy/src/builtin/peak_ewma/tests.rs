@@ -21,7 +21,7 @@ fn of(policy: &PeakEwma, slot: Slot) -> Estimate {
 #[test]
 fn latency_jumps_to_peak_and_decays_by_eighths() {
     let mut policy = pool("", 0, 1);
-    for (sample, expected) in [(1_000, 1_000), (9_000, 9_000), (1_000, 8_000), (1_000, 7_125)] {
+    for (sample, expected) in [(1_000, 1_000), (3_000, 3_000), (1_000, 2_750), (1_000, 2_531)] {
         end(&mut policy, 0, sample, Outcome::Ok);
         assert_eq!(of(&policy, 0).latency_us, Some(expected));
     }
@@ -29,6 +29,16 @@ fn latency_jumps_to_peak_and_decays_by_eighths() {
         end(&mut policy, 0, 1_000, Outcome::Ok);
     }
     assert_eq!(of(&policy, 0).latency_us, Some(1_000), "rounding up converges");
+}
+
+#[test]
+fn outlier_is_believed_only_if_another_came_within_five_replies() {
+    for (between, expected) in [(0, 9_000), (5, 9_000), (6, 1_000)] {
+        let mut policy = pool("", 0, 1);
+        let samples = [vec![1_000, 9_000], vec![1_000; between], vec![9_000]].concat();
+        samples.into_iter().for_each(|sample| end(&mut policy, 0, sample, Outcome::Ok));
+        assert_eq!(of(&policy, 0).latency_us, Some(expected), "{between} between");
+    }
 }
 
 #[test]
