@@ -20,7 +20,7 @@ use std::process::{Command, ExitCode};
 const GUEST_TARGET: &str = "wasm32-unknown-unknown";
 
 /// Folders in `plugins/`, each named after its package. Each becomes `OUT_DIR/<package>.wasm`.
-const PLUGINS: [&str; 25] = [
+const PLUGINS: [&str; 29] = [
     "round-robin",
     "least-used",
     "load-aware",
@@ -40,16 +40,20 @@ const PLUGINS: [&str; 25] = [
     "code-indexer",
     "code-searcher",
     "dev-echo",
+    "examples/by-model/rust",
+    "examples/own-first/rust",
+    "examples/reserved/rust",
     "testing/actions-probe",
     "testing/always-fails",
     "testing/cluster-probe",
+    "testing/fragile",
     "testing/misbehaving",
     "testing/session-probe",
     "testing/workflow-probe",
 ];
 
 fn packages() -> impl Iterator<Item = &'static str> {
-    PLUGINS.into_iter().map(|folder| folder.trim_start_matches("testing/"))
+    PLUGINS.into_iter().map(|folder| folder.split('/').nth(1).unwrap_or(folder))
 }
 
 fn main() -> ExitCode {

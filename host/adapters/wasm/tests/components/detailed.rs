@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use quorate_policy::{Balancer, Fault, Feature, Slot, Work};
+use quorate_policy::{Balancer, Decision, Fault, Feature, Slot, Work};
 use quorate_types::member::Labels;
 use quorate_types::routing::{EndpointDetails, EndpointIdentity, MetricReport, WorkInputs};
 use quorate_wasm::conformance::{check_balancer, smoke_test};
@@ -153,6 +153,26 @@ fn illegal_pick_or_trap_falls_back_and_the_new_instance_gets_the_endpoints() {
 }
 
 #[test]
+fn without_a_fallback_a_trap_rejects_one_request_and_the_others_wait() {
+    let mut policy = open("").rejecting();
+    let mut decide = |now_ms, cost| {
+        let inputs = WorkInputs { cost: Some(cost), now_ms, ..WorkInputs::default() };
+        let decision = policy.decide(0, &Work { inputs, ..Work::default() });
+        (decision, policy.last_had_failed())
+    };
+    let is_rejected =
+        |answer| matches!(answer, (Ok(Decision::Reject(it)), true) if it.status == 500);
+
+    assert!(is_rejected(decide(1_000, 13)));
+    assert!(is_rejected(decide(1_000, 13)), "the first new instance starts at once");
+    assert_eq!(decide(1_002, 1), (Err(Fault::Unavailable(3)), false));
+    assert_eq!(decide(1_005, 1), (Ok(Decision::Endpoint(5)), false));
+
+    let expected = GuardCounts { traps: 2, restarts: 2, ..GuardCounts::default() };
+    assert_eq!(policy.counters().read(), expected);
+}
+
+#[test]
 fn declining_every_endpoint_is_no_fault() {
     let mut policy = open("decline");
     assert_eq!(policy.choose(0, &Work::default()), Ok(None));
@@ -164,7 +184,7 @@ fn declining_every_endpoint_is_no_fault() {
 #[test]
 fn oversized_inputs_are_refused_with_the_limit() {
     for (config, fragment) in
-        [("blocks=1025".to_owned(), "1024 blocks"), ("label=a ".repeat(33), "at most 32 labels")]
+        [("blocks=2049".to_owned(), "2048 blocks"), ("label=a ".repeat(33), "at most 32 labels")]
     {
         let error = GuardedBalancer::open(probe(), config.as_bytes(), 1).err();
         let Some(OpenError::Open(Fault::Invalid(reason))) = error else { panic!("{error:?}") };
