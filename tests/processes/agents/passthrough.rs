@@ -6,6 +6,7 @@ mod costs;
 mod faults;
 mod lifecycle;
 mod messages;
+mod policies;
 mod restarts;
 
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -49,6 +50,7 @@ async fn proxy_handles_faults_of_its_upstream() {
         faults::refused_post_moves_to_another_agent(&cluster),
         faults::post_never_meets_a_stale_connection(&cluster),
         faults::unhealthy_upstream_gets_no_work(&cluster),
+        faults::upstream_that_answers_requests_outlasts_a_silent_health_page(&cluster),
     );
 }
 

@@ -1,5 +1,7 @@
 //! Upstreams that fail, stall, cut their responses or are down.
 
+use std::time::{Duration, Instant};
+
 use reqwest::{Method, Response, Version};
 use tokio::task::{JoinHandle, block_in_place};
 
@@ -202,4 +204,28 @@ pub(super) async fn unhealthy_upstream_gets_no_work(cluster: &TestCluster) {
     let sent = send(request(cluster, Method::POST, "health"));
     sick.next().await.answer(200, "recovered").await;
     assert_eq!(status_and_text(sent).await, (200, "recovered".to_owned()));
+}
+
+pub(super) async fn upstream_that_answers_requests_outlasts_a_silent_health_page(
+    cluster: &TestCluster,
+) {
+    let mut mock = Mock::start();
+    let proxy = proxy(cluster, "busy", &mock.url(), "--health-path /health");
+    // The proxy has registered, so it has waited for this first check in vain.
+    let mut first_check = mock.next().await;
+    assert_eq!(times_logged(&proxy, UNAVAILABLE), 1);
+    first_check.answer(200, "").await;
+
+    let mut second_check = mock.next().await;
+    assert_eq!(second_check.line(), "GET /health");
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_secs(12) {
+        let sent = send(request(cluster, Method::POST, "busy"));
+        mock.next().await.answer(200, "served").await;
+        assert_eq!(status_and_text(sent).await, (200, "served".to_owned()));
+        // This only limits the load.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    second_check.answer(200, "").await;
+    assert_eq!(times_logged(&proxy, UNAVAILABLE), 1);
 }
