@@ -20,7 +20,7 @@ struct exports_balancing_pool_t {
     // Two orders of the same endpoints. A policy sees them by id, which is equal on all nodes.
     endpoint_t **by_slot;
     endpoint_t **by_id;
-    // A buffer for the endpoints that one pick may choose from.
+    // A copy of `by_id` for one pick, which may overwrite it.
     const endpoint_t **candidates;
     size_t count;
     size_t capacity;
@@ -45,9 +45,14 @@ static char *copy_string(policy_string_t string) {
 }
 
 static labels_t copy_labels(exports_balancing_labels_t pairs) {
-    labels_t labels = {resize(NULL, pairs.len, sizeof(label_t)), pairs.len};
+    labels_t labels = {resize(NULL, pairs.len, sizeof(label_t)), 0};
     for (size_t i = 0; i < pairs.len; i++) {
-        labels.items[i] = (label_t){copy_string(pairs.ptr[i].f0), copy_string(pairs.ptr[i].f1)};
+        policy_string_t name = pairs.ptr[i].f0;
+        policy_string_t value = pairs.ptr[i].f1;
+        // A JSON string may hold a NUL. The policy must not see a shorter value than the server.
+        if (memchr(value.ptr, '\0', value.len)) continue;
+
+        labels.items[labels.count++] = (label_t){copy_string(name), copy_string(value)};
     }
     return labels;
 }
@@ -173,7 +178,8 @@ static uint32_t state_schema(void) {
 }
 
 void exports_balancing_describe(exports_balancing_descriptor_t *ret) {
-    assert(!balancer.score != !balancer.choose && "the policy must set either score or choose");
+    int functions = (balancer.score != NULL) + (balancer.choose != NULL) + (balancer.decide != NULL);
+    assert(functions == 1 && "the policy must set exactly one of score, choose and decide");
 
     policy_string_dup(&ret->name, NAME);
     ret->state_schema = state_schema();
@@ -278,6 +284,10 @@ void exports_balancing_method_pool_wanted_inputs(pool_t *self, exports_balancing
         .metrics = self->inputs.metrics,
         .labels = copy_names(self->inputs.labels),
         .headers = copy_names(self->inputs.headers),
+        .attributes = copy_names(self->inputs.attributes),
+        .recorded = copy_names(self->inputs.recorded),
+        .prefix_fields = copy_names(self->inputs.prefix_fields),
+        .ignored_keys = copy_names(self->inputs.ignored_keys),
         .prefix_blocks = self->inputs.prefix_blocks,
         .block_bytes = self->inputs.block_bytes,
     };
@@ -312,15 +322,31 @@ void exports_balancing_method_pool_remove(pool_t *self, exports_balancing_list_s
     exports_balancing_list_slot_free(slots);
 }
 
-static bool contains(exports_balancing_list_slot_t slots, uint32_t slot) {
+static void set_skipped(pool_t *pool, exports_balancing_list_slot_t slots, bool is_skipped) {
     for (size_t i = 0; i < slots.len; i++) {
-        if (slots.ptr[i] == slot) return true;
+        // An endpoint that the work has tried may have left the pool.
+        endpoint_t *endpoint = find(pool, slots.ptr[i]);
+        if (endpoint) endpoint->is_skipped = is_skipped;
     }
-    return false;
 }
 
-bool exports_balancing_method_pool_pick(pool_t *self, exports_balancing_work_t *record,
-                                        exports_balancing_slot_t *ret) {
+static void set_decision(exports_balancing_decision_t *ret, decision_t decision) {
+    if (decision.status != 0) {
+        ret->tag = EXPORTS_BALANCING_DECISION_REJECT;
+        ret->val.reject.status = decision.status;
+        policy_string_dup(&ret->val.reject.message, decision.message ? decision.message : "");
+        ret->val.reject.retry_after_ms.is_some = decision.retry_after_ms > 0;
+        ret->val.reject.retry_after_ms.val = decision.retry_after_ms;
+    } else if (decision.endpoint) {
+        ret->tag = EXPORTS_BALANCING_DECISION_ENDPOINT;
+        ret->val.endpoint = decision.endpoint->slot;
+    } else {
+        ret->tag = EXPORTS_BALANCING_DECISION_WAIT;
+    }
+}
+
+void exports_balancing_method_pool_pick(pool_t *self, exports_balancing_work_t *record,
+                                        exports_balancing_decision_t *ret) {
     work_t work = {
         .is_task = record->kind == EXPORTS_BALANCING_WORK_KIND_TASK,
         .key = record->key.is_some ? record->key.val : 0,
@@ -334,30 +360,35 @@ bool exports_balancing_method_pool_pick(pool_t *self, exports_balancing_work_t *
         .now_ms = record->now_ms,
         .labels = copy_labels(record->labels),
         .headers = copy_labels(record->headers),
+        .attributes = copy_labels(record->attributes),
         .entry_labels = self->entry_labels,
     };
 
-    size_t count = 0;
-    for (size_t i = 0; i < self->count; i++) {
-        const endpoint_t *endpoint = self->by_id[i];
-        if (!contains(record->skip, endpoint->slot)) self->candidates[count++] = endpoint;
-    }
+    for (size_t i = 0; i < self->count; i++) self->candidates[i] = self->by_id[i];
 
-    const endpoint_t *picked =
-        balancer_pick(&balancer, &work, self->candidates, count, &self->random);
-    if (picked) *ret = picked->slot;
+    set_skipped(self, record->skip, true);
+    decision_t decision =
+        balancer_decide(&balancer, &work, self->candidates, self->count, &self->random);
+    set_skipped(self, record->skip, false);
+    set_decision(ret, decision);
 
     free_labels(work.labels);
     free_labels(work.headers);
+    free_labels(work.attributes);
     exports_balancing_work_free(record);
-    return picked != NULL;
 }
 
 void exports_balancing_method_pool_observe(pool_t *self,
                                            exports_balancing_list_observation_t *ended) {
     for (size_t i = 0; balancer.observe && i < ended->len; i++) {
         exports_balancing_observation_t record = ended->ptr[i];
-        observation_t observation = {record.outcome, record.latency_us, record.duration_us};
+        observation_t observation = {
+            .outcome = record.outcome,
+            .latency_us = record.latency_us,
+            .duration_us = record.duration_us,
+            .status = record.status.is_some ? record.status.val : 0,
+            .retry_after_ms = record.retry_after_ms.is_some ? record.retry_after_ms.val : 0,
+        };
 
         const endpoint_t *endpoint = find(self, record.slot);
         if (endpoint) balancer.observe(endpoint, &observation);

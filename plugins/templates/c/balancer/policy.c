@@ -8,7 +8,7 @@ static double score(const work_t *work, const endpoint_t *endpoint) {
 }
 
 const balancer_t balancer = {
-    // The optional inputs, such as `.metrics = true` or `.headers = {"x-model"}`.
+    // The optional inputs, such as `.metrics = true` or `.attributes = {"body:/model"}`.
     .inputs = {.metrics = false},
     .score = score,
 };

@@ -2,8 +2,14 @@
 
 #include "routing.h"
 
+#include <ctype.h>
+#include <stdarg.h>
+#include <stdio.h>
 #include <string.h>
 #include <strings.h>
+
+// The node cuts a rejection's message to this many bytes.
+#define MESSAGE_BYTES_MAX 512
 
 static const char *find_label(labels_t labels, const char *name,
                               int (*compare)(const char *, const char *)) {
@@ -21,6 +27,10 @@ const char *work_header(const work_t *work, const char *name) {
     return find_label(work->headers, name, strcasecmp);
 }
 
+const char *work_attribute(const work_t *work, const char *name) {
+    return find_label(work->attributes, name, strcmp);
+}
+
 const char *work_entry_label(const work_t *work, const char *name) {
     return find_label(work->entry_labels, name, strcmp);
 }
@@ -28,6 +38,26 @@ const char *work_entry_label(const work_t *work, const char *name) {
 const char *endpoint_label(const endpoint_t *endpoint, const char *name) {
     const char *own = find_label(endpoint->labels, name, strcmp);
     return own ? own : find_label(endpoint->node_labels, name, strcmp);
+}
+
+bool endpoint_label_has(const endpoint_t *endpoint, const char *name, const char *item) {
+    const char *rest = endpoint_label(endpoint, name);
+    if (!rest || !item || !*item) return false;
+
+    size_t item_length = strlen(item);
+    while (*rest) {
+        const char *start = rest;
+        while (*rest && *rest != ',') rest++;
+        const char *end = rest;
+        if (*rest) rest++;
+
+        while (start < end && isspace((unsigned char)*start)) start++;
+        while (start < end && isspace((unsigned char)end[-1])) end--;
+        if ((size_t)(end - start) == item_length && memcmp(start, item, item_length) == 0) {
+            return true;
+        }
+    }
+    return false;
 }
 
 static const metric_t *find_metric(const endpoint_t *endpoint, const char *name) {
@@ -78,30 +108,111 @@ static size_t random_below(random_t *random, size_t count) {
     return split_mix(split_mix(random->seed) + random->draws) % count;
 }
 
-const endpoint_t *balancer_pick(const balancer_t *policy, const work_t *work,
-                                const endpoint_t **endpoints, size_t count, random_t *random) {
-    if (count == 0) return NULL;
-    if (policy->choose) return policy->choose(work, endpoints, count);
-
-    // The best endpoints so far are moved to the front of the array.
+const endpoint_t *select_lowest_score(const work_t *work, const endpoint_t **endpoints, size_t count,
+                                      double (*score)(const work_t *, const endpoint_t *)) {
+    // The best endpoints so far are swapped to the front of the array.
     size_t tied = 0;
     double best_score = 0;
 
     for (size_t i = 0; i < count; i++) {
         const endpoint_t *endpoint = endpoints[i];
-        double score = policy->score(work, endpoint);
-        if (isnan(score) || (tied > 0 && score > best_score)) continue;
+        if (endpoint->is_skipped) continue;
+
+        double value = score(work, endpoint);
+        if (isnan(value) || (tied > 0 && value > best_score)) continue;
 
         uint64_t load = load_of(endpoint);
-        if (tied == 0 || score < best_score || load < load_of(endpoints[0])) {
-            endpoints[0] = endpoint;
-            tied = 1;
-            best_score = score;
-        } else if (load == load_of(endpoints[0])) {
-            endpoints[tied++] = endpoint;
+        if (tied == 0 || value < best_score || load < load_of(endpoints[0])) {
+            tied = 0;
+            best_score = value;
+        } else if (load > load_of(endpoints[0])) {
+            continue;
         }
+
+        endpoints[i] = endpoints[tied];
+        endpoints[tied++] = endpoint;
     }
 
     if (tied == 0) return NULL;
-    return endpoints[tied > 1 ? random_below(random, tied) : 0];
+    return endpoints[tied > 1 && work->random ? random_below(work->random, tied) : 0];
+}
+
+static double equal_score(const work_t *work, const endpoint_t *endpoint) {
+    return 0;
+}
+
+const endpoint_t *select_least_loaded(const work_t *work, const endpoint_t **endpoints,
+                                      size_t count) {
+    return select_lowest_score(work, endpoints, count, equal_score);
+}
+
+const endpoint_t *select_rendezvous(uint64_t key, const endpoint_t **endpoints, size_t count) {
+    const endpoint_t *best = NULL;
+    double best_score = INFINITY;
+
+    for (size_t i = 0; i < count; i++) {
+        if (endpoints[i]->is_skipped) continue;
+
+        // EXCLUDED is not less than any score.
+        double score = rendezvous_score(key, endpoints[i]);
+        if (score < best_score) {
+            best = endpoints[i];
+            best_score = score;
+        }
+    }
+    return best;
+}
+
+decision_t decision_endpoint(const endpoint_t *endpoint) {
+    return (decision_t){.endpoint = endpoint};
+}
+
+decision_t decision_reject(uint16_t status, const char *format, ...) {
+    // The byte after the limit shows whether the cut would split a character.
+    static char message[MESSAGE_BYTES_MAX + 2];
+
+    va_list arguments;
+    va_start(arguments, format);
+    int length = vsnprintf(message, sizeof(message), format, arguments);
+    va_end(arguments);
+
+    // A WIT string that is not UTF-8 would trap, so cut before a character's first byte.
+    if (length > MESSAGE_BYTES_MAX) {
+        size_t end = MESSAGE_BYTES_MAX;
+        while (end > 0 && (message[end] & 0xc0) == 0x80) end--;
+        message[end] = '\0';
+    }
+    return (decision_t){.status = status, .message = message};
+}
+
+static const endpoint_t *choose_available(const balancer_t *policy, const work_t *work,
+                                          const endpoint_t **endpoints, size_t count) {
+    size_t available = 0;
+    for (size_t i = 0; i < count; i++) {
+        if (!endpoints[i]->is_skipped) endpoints[available++] = endpoints[i];
+    }
+    return available > 0 ? policy->choose(work, endpoints, available) : NULL;
+}
+
+decision_t balancer_decide(const balancer_t *policy, const work_t *work,
+                           const endpoint_t **endpoints, size_t count, random_t *random) {
+    work_t own = *work;
+    own.random = random;
+
+    decision_t decision = {0};
+    if (policy->decide) {
+        decision = policy->decide(&own, endpoints, count);
+    } else if (policy->choose) {
+        decision.endpoint = choose_available(policy, &own, endpoints, count);
+    } else {
+        decision.endpoint = select_lowest_score(&own, endpoints, count, policy->score);
+    }
+
+    if (decision.endpoint && decision.endpoint->is_skipped) decision.endpoint = NULL;
+    return decision;
+}
+
+const endpoint_t *balancer_pick(const balancer_t *policy, const work_t *work,
+                                const endpoint_t **endpoints, size_t count, random_t *random) {
+    return balancer_decide(policy, work, endpoints, count, random).endpoint;
 }

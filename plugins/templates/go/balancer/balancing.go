@@ -10,6 +10,7 @@ import (
 	"math"
 	"runtime"
 	"slices"
+	"strings"
 
 	wit "go.bytecodealliance.org/pkg/wit/types"
 	balancing "wit_component/quorate_balancer_balancing"
@@ -24,8 +25,14 @@ const snapshotHeader = policyName + "\x00"
 func stateSchema() uint32 { return max(policy.StateSchema, 1) }
 
 func Describe() balancing.Descriptor {
-	if (policy.Score == nil) == (policy.Choose == nil) {
-		panic("the policy must set either Score or Choose")
+	functions := 0
+	for _, isSet := range []bool{policy.Score != nil, policy.Choose != nil, policy.Decide != nil} {
+		if isSet {
+			functions++
+		}
+	}
+	if functions != 1 {
+		panic("the policy must set exactly one of Score, Choose and Decide")
 	}
 
 	return balancing.Descriptor{
@@ -141,7 +148,7 @@ func (p *Pool) Remove(slots []uint32) {
 	}
 }
 
-func (p *Pool) Pick(record balancing.Work) wit.Option[uint32] {
+func (p *Pool) Pick(record balancing.Work) balancing.Decision {
 	work := &Work{
 		IsTask:      record.Kind == balancing.WorkKind_Task,
 		HasKey:      record.Key.IsSome(),
@@ -153,22 +160,27 @@ func (p *Pool) Pick(record balancing.Work) wit.Option[uint32] {
 		NowMs:       record.NowMs,
 		Labels:      labelMap(record.Labels),
 		Headers:     labelMap(record.Headers),
+		Attributes:  labelMap(record.Attributes),
 		EntryLabels: p.entryLabels,
 	}
 	if work.HasKey {
 		work.Key = record.Key.Some()
 	}
 
-	endpoints := p.endpoints
-	if len(record.Skip) > 0 {
-		isSkipped := func(endpoint *Endpoint) bool { return slices.Contains(record.Skip, endpoint.Slot) }
-		endpoints = slices.DeleteFunc(slices.Clone(endpoints), isSkipped)
-	}
+	p.setSkipped(record.Skip, true)
+	decision := policy.Pick(work, p.endpoints, &p.random)
+	p.setSkipped(record.Skip, false)
 
-	if picked := policy.Pick(work, endpoints, &p.random); picked != nil {
-		return wit.Some(picked.Slot)
+	switch decision := decision.(type) {
+	case nil:
+		return balancing.MakeDecisionWait()
+	case *Endpoint:
+		return balancing.MakeDecisionEndpoint(decision.Slot)
+	case Rejection:
+		return balancing.MakeDecisionReject(decision.record())
+	default:
+		panic("Decide must return an *Endpoint, a Rejection, or nil")
 	}
-	return wit.None[uint32]()
 }
 
 func (p *Pool) Observe(ended []balancing.Observation) {
@@ -177,13 +189,36 @@ func (p *Pool) Observe(ended []balancing.Observation) {
 	}
 
 	for _, record := range ended {
-		if endpoint, found := p.bySlot[record.Slot]; found {
-			policy.Observe(endpoint, Observation{Outcome(record.Outcome), record.LatencyUs, record.DurationUs})
+		endpoint, found := p.bySlot[record.Slot]
+		if !found {
+			continue
 		}
+
+		observation := Observation{
+			Outcome:    Outcome(record.Outcome),
+			LatencyUs:  record.LatencyUs,
+			DurationUs: record.DurationUs,
+		}
+		if record.Status.IsSome() {
+			observation.Status = record.Status.Some()
+		}
+		if record.RetryAfterMs.IsSome() {
+			observation.RetryAfterMs = record.RetryAfterMs.Some()
+		}
+		policy.Observe(endpoint, observation)
 	}
 }
 
 func (p *Pool) OnDrop() {}
+
+func (p *Pool) setSkipped(slots []uint32, isSkipped bool) {
+	for _, slot := range slots {
+		// An endpoint that the work has tried may have left the pool.
+		if endpoint, found := p.bySlot[slot]; found {
+			endpoint.IsSkipped = isSkipped
+		}
+	}
+}
 
 func (p *Pool) forget(slot uint32) {
 	if endpoint, found := p.bySlot[slot]; found {
@@ -219,6 +254,15 @@ func (e *Endpoint) setReport(report balancing.Report) {
 		}
 		e.Metrics[metric.F0] = value
 	}
+}
+
+func (r Rejection) record() balancing.Rejection {
+	// A WIT string that is not UTF-8 would trap.
+	record := balancing.Rejection{Status: r.Status, Message: strings.ToValidUTF8(r.Message, "")}
+	if r.RetryAfterMs > 0 {
+		record.RetryAfterMs = wit.Some(r.RetryAfterMs)
+	}
+	return record
 }
 
 func labelMap(pairs []wit.Tuple2[string, string]) map[string]string {

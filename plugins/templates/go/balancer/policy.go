@@ -2,7 +2,7 @@ package main
 
 // README.md lists what a policy can read and set.
 var policy = Policy{
-	// The optional inputs, such as `Metrics: true` or `Headers: []string{"x-model"}`.
+	// The optional inputs, such as `Metrics: true` or `Attributes: []string{"body:/model"}`.
 	Inputs: Inputs{},
 	Score:  score,
 }

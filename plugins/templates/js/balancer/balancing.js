@@ -1,15 +1,27 @@
 // Implements wit/balancing.wit for policy.js. You should not need to edit this file.
 
 import * as exported from "./policy.js";
-import { Endpoint, Work, pick, splitMix } from "./routing.js";
+import { Endpoint, Rejection, Work, pick, splitMix } from "./routing.js";
 
 const NAME = "my-plugin";
 const policy = { inputs: {}, stateSchema: 1, ...exported };
 
 // This runs during the build.
-if (Boolean(policy.score) === Boolean(policy.choose)) {
-  throw new Error("policy.js must export either `score` or `choose`");
+if ([policy.score, policy.choose, policy.decide].filter(Boolean).length !== 1) {
+  throw new Error("policy.js must export exactly one of `score`, `choose` and `decide`");
 }
+
+const NO_INPUTS = {
+  metrics: false,
+  labels: [],
+  headers: [],
+  attributes: [],
+  recorded: [],
+  prefixFields: [],
+  ignoredKeys: [],
+  prefixBlocks: 0,
+  blockBytes: 0,
+};
 
 const invalid = (reason) => ({ tag: "invalid", val: reason });
 const parseJson = (bytes) => JSON.parse(new TextDecoder("utf-8", { fatal: true }).decode(bytes));
@@ -22,6 +34,18 @@ function setLoad(endpoint, load) {
   endpoint.totalInFlight = load.totalInFlight;
   endpoint.latencyUs = Number(load.latencyUs);
   endpoint.successPpm = load.successPpm;
+}
+
+function toDecision(decision) {
+  if (decision instanceof Endpoint) return { tag: "endpoint", val: decision.slot };
+  if (decision === undefined) return { tag: "wait" };
+  if (!(decision instanceof Rejection)) {
+    throw new TypeError("a policy must return one of the endpoints, a rejection, or undefined");
+  }
+
+  const { status, message } = decision;
+  const retryAfterMs = decision.retryAfterMs == null ? null : Math.ceil(decision.retryAfterMs);
+  return { tag: "reject", val: { status, message, retryAfterMs } };
 }
 
 class Pool {
@@ -69,8 +93,7 @@ class Pool {
   }
 
   wantedInputs() {
-    const none = { metrics: false, labels: [], headers: [], prefixBlocks: 0, blockBytes: 0 };
-    return { ...none, ...policy.inputs };
+    return { ...NO_INPUTS, ...policy.inputs };
   }
 
   setEntryLabels(labels) {
@@ -108,30 +131,31 @@ class Pool {
     record.cost = unsigned(record.cost);
     record.labels = toMap(record.labels);
     record.headers = toMap(record.headers);
+    record.attributes = toMap(record.attributes);
     record.entryLabels = this.#entryLabels;
 
-    let endpoints = this.#endpoints;
-    if (record.skip.length > 0) {
-      endpoints = endpoints.filter((endpoint) => !record.skip.includes(endpoint.slot));
-    }
+    const maySkip = record.skip.length > 0;
+    if (maySkip) this.#setSkipped(record.skip, true);
+    const decision = pick(policy, new Work(record), this.#endpoints, this.#draw, maySkip);
+    if (maySkip) this.#setSkipped(record.skip, false);
 
-    const picked = pick(policy, new Work(record), endpoints, this.#draw);
-    if (picked === undefined) return null;
-    if (!(picked instanceof Endpoint)) {
-      throw new TypeError("`choose` must return one of the endpoints, or undefined");
-    }
-    return picked.slot;
+    return toDecision(decision);
   }
 
   observe(ended) {
     if (!policy.observe) return;
 
-    for (const { slot, outcome, latencyUs, durationUs } of ended) {
+    for (const { slot, outcome, status, retryAfterMs, latencyUs, durationUs } of ended) {
       const endpoint = this.#bySlot[slot];
       if (!endpoint) continue;
 
-      const observation = { outcome, latencyUs: Number(latencyUs), durationUs: Number(durationUs) };
-      policy.observe(endpoint, observation);
+      policy.observe(endpoint, {
+        outcome,
+        status: status ?? undefined,
+        retryAfterMs: retryAfterMs == null ? undefined : unsigned(retryAfterMs),
+        latencyUs: Number(latencyUs),
+        durationUs: Number(durationUs),
+      });
     }
   }
 
@@ -139,6 +163,14 @@ class Pool {
     this.#draws += 1;
     return Number(splitMix(this.#seed + BigInt(this.#draws)) % BigInt(count));
   };
+
+  #setSkipped(slots, isSkipped) {
+    for (const slot of slots) {
+      // An endpoint that the work has tried may have left the pool.
+      const endpoint = this.#bySlot[slot];
+      if (endpoint) endpoint.isSkipped = isSkipped;
+    }
+  }
 
   #forget(slot) {
     const endpoint = this.#bySlot[slot];

@@ -1,6 +1,6 @@
 // The policy. README.md lists what it can read and export.
 
-// The optional inputs, such as `metrics: true` or `headers: ["x-model"]`.
+// The optional inputs, such as `metrics: true` or `attributes: ["body:/model"]`.
 export const inputs = {};
 
 // The lowest score wins, and `undefined` excludes the endpoint.

@@ -10,3 +10,11 @@ test("the least busy endpoint is picked", () => {
 
   assert.equal(pick(policy, new Work(), [busy, idle]), idle);
 });
+
+test("a skipped endpoint is not picked", () => {
+  const busy = new Endpoint({ name: "busy", inFlight: 2 });
+  const skipped = new Endpoint({ name: "skipped", isSkipped: true });
+
+  assert.equal(pick(policy, new Work(), [busy, skipped]), busy);
+  assert.equal(pick(policy, new Work(), [skipped]), undefined);
+});

@@ -2,11 +2,13 @@
 
 const NONE = new Map();
 const { asUintN } = BigInt;
+const drawFirst = () => 0;
 
-/** One attempt of a call or a task. Labels and headers are `Map`s. */
+/** One attempt of a call or a task. Labels, headers and attributes are `Map`s. */
 export class Work {
   #labels;
   #headers;
+  #attributes;
   #entryLabels;
 
   constructor(fields = {}) {
@@ -23,9 +25,12 @@ export class Work {
     this.prefix = fields.prefix ?? [];
     /** The node's monotonic time. */
     this.nowMs = fields.nowMs ?? 0;
+    /** `draw(n)` picks one of `n` tied endpoints. */
+    this.draw = drawFirst;
 
     this.#labels = fields.labels ?? NONE;
     this.#headers = fields.headers ?? NONE;
+    this.#attributes = fields.attributes ?? NONE;
     this.#entryLabels = fields.entryLabels ?? NONE;
   }
 
@@ -37,6 +42,11 @@ export class Work {
   /** Returns an HTTP header that `inputs.headers` names. */
   header(name) {
     return this.#headers.get(name.toLowerCase());
+  }
+
+  /** Returns an attribute that `inputs.attributes` names, such as "path" or "body:/model". */
+  attribute(name) {
+    return this.#attributes.get(name);
   }
 
   /** Returns a label of the node that received the call. A task has none. */
@@ -69,6 +79,8 @@ export class Endpoint {
     /** A moving average, which is 0 before the first reply. */
     this.latencyUs = fields.latencyUs ?? 0;
     this.successPpm = fields.successPpm ?? 1_000_000;
+    /** Whether the endpoint is busy, has asked for a pause, or has been tried for this work. */
+    this.isSkipped = fields.isSkipped ?? false;
 
     this.#labels = fields.labels ?? NONE;
     this.#nodeLabels = fields.nodeLabels ?? NONE;
@@ -79,6 +91,15 @@ export class Endpoint {
   /** Returns the agent's label, or else its node's. */
   label(name) {
     return this.#labels.get(name) ?? this.#nodeLabels.get(name);
+  }
+
+  /** Returns whether a label, read as a comma-separated list, contains `item`. */
+  labelHas(name, item) {
+    const list = this.label(name);
+    // The search rules out most endpoints, for far less fuel than the split.
+    if (!item || !list?.includes(item)) return false;
+
+    return list.split(",").some((listed) => listed.trim() === item);
   }
 
   /** Returns a metric if it is fresh and finite, or else `undefined`. Needs `inputs.metrics`. */
@@ -92,6 +113,20 @@ export class Endpoint {
     if (this.#stale) return "stale";
     return this.#metrics.get(name) === null ? "not-finite" : "fresh";
   }
+}
+
+/** An error for the caller. `reject` creates it. */
+export class Rejection {
+  constructor(status, message, retryAfterMs) {
+    this.status = status;
+    this.message = message;
+    this.retryAfterMs = retryAfterMs;
+  }
+}
+
+/** Returns the decision to end a call with a status from 400 to 599. A task waits instead. */
+export function reject(status, message, { retryAfterMs } = {}) {
+  return new Rejection(status, message, retryAfterMs);
 }
 
 /** Returns the first output of SplitMix64 for a seed. */
@@ -129,13 +164,9 @@ export function rendezvousScore(key, endpoint) {
 // The total lags behind this node's own picks, so those break its ties.
 const compareLoad = (a, b) => a.totalInFlight - b.totalInFlight || a.inFlight - b.inFlight;
 
-/** Returns the policy's endpoint, or `undefined`. `draw(n)` picks one of `n` tied endpoints. */
-export function pick(policy, work, endpoints, draw = () => 0) {
-  if (endpoints.length === 0) return undefined;
-  // The policy gets a copy, which it may sort.
-  if (policy.choose) return policy.choose(work, endpoints.slice()) ?? undefined;
+const withoutSkipped = (endpoints) => endpoints.filter((endpoint) => !endpoint.isSkipped);
 
-  const { score } = policy;
+function bestScored(work, endpoints, score) {
   let best = [];
   let bestScore = Infinity;
 
@@ -155,5 +186,52 @@ export function pick(policy, work, endpoints, draw = () => 0) {
     }
   }
 
-  return best.length > 1 ? best[draw(best.length)] : best[0];
+  return best.length > 1 ? best[work.draw(best.length)] : best[0];
+}
+
+/**
+ * Returns the endpoint with the lowest `score(endpoint)` among those that are not skipped. A score
+ * of `undefined` or `NaN` excludes an endpoint. Ties go to the least loaded, and then to a random one.
+ */
+export function lowestScore(work, endpoints, score) {
+  return bestScored(work, withoutSkipped(endpoints), (work, endpoint) => score(endpoint));
+}
+
+/** Returns the endpoint with the least work from all nodes, among those that are not skipped. */
+export function leastLoaded(work, endpoints) {
+  return bestScored(work, withoutSkipped(endpoints), () => 0);
+}
+
+/** Returns the endpoint with the lowest `rendezvousScore` among those that are not skipped. */
+export function rendezvous(key, endpoints) {
+  let best;
+  let bestScore = Infinity;
+
+  for (const endpoint of withoutSkipped(endpoints)) {
+    const score = rendezvousScore(key, endpoint) ?? Infinity;
+    if (score < bestScore) {
+      best = endpoint;
+      bestScore = score;
+    }
+  }
+  return best;
+}
+
+/**
+ * Returns the policy's decision: an endpoint, a `Rejection`, or `undefined` to wait. `draw(n)` picks
+ * one of `n` tied endpoints. `maySkip` can be false if no endpoint is skipped, which saves fuel.
+ */
+export function pick(policy, work, endpoints, draw = drawFirst, maySkip = true) {
+  work.draw = draw;
+
+  if (policy.decide) {
+    // The policy gets a copy, which it may sort.
+    const decision = policy.decide(work, endpoints.slice()) ?? undefined;
+    return decision?.isSkipped ? undefined : decision;
+  }
+
+  const available = maySkip ? withoutSkipped(endpoints) : endpoints;
+  if (available.length === 0) return undefined;
+  if (policy.choose) return policy.choose(work, available.slice()) ?? undefined;
+  return bestScored(work, available, policy.score);
 }

@@ -8,14 +8,14 @@ from wit_world.exports import balancing as wit
 from wit_world.imports.types import Fault_Invalid, Fault_UnsupportedSchema, Snapshot
 
 import policy
-from routing import Endpoint, Inputs, Observation, Work, pick, split_mix
+from routing import Decision, Endpoint, Inputs, Observation, Rejection, Work, pick, split_mix
 
 NAME = "my-plugin"
 STATE_SCHEMA: int = getattr(policy, "state_schema", 1)
 
 # This runs during the build.
-if hasattr(policy, "score") == hasattr(policy, "choose"):
-    raise TypeError("policy.py must define either `score` or `choose`")
+if sum(hasattr(policy, name) for name in ("score", "choose", "decide")) != 1:
+    raise TypeError("policy.py must define exactly one of `score`, `choose` and `decide`")
 
 
 def set_load(endpoint: Endpoint, load: wit.Load) -> None:
@@ -23,6 +23,17 @@ def set_load(endpoint: Endpoint, load: wit.Load) -> None:
     endpoint.total_in_flight = load.total_in_flight
     endpoint.latency_us = load.latency_us
     endpoint.success_ppm = load.success_ppm
+
+
+def to_wit(decision: Decision) -> wit.Decision:
+    if isinstance(decision, Endpoint):
+        return wit.Decision_Endpoint(decision.slot)
+    if decision is None:
+        return wit.Decision_Wait()
+    if not isinstance(decision, Rejection):
+        raise TypeError("a policy must return one of the endpoints, a rejection, or None")
+
+    return wit.Decision_Reject(wit.Rejection(**vars(decision)))
 
 
 class Balancing:
@@ -113,7 +124,7 @@ class Pool:
         for slot in slots:
             self.by_slot.pop(slot, None)
 
-    def pick(self, record: wit.Work) -> int | None:
+    def pick(self, record: wit.Work) -> wit.Decision:
         work = Work(
             kind=record.kind.name.lower(),
             key=record.key,
@@ -125,18 +136,18 @@ class Pool:
             now_ms=record.now_ms,
             labels=dict(record.labels),
             headers=dict(record.headers),
+            attributes=dict(record.attributes),
             entry_labels=self.entry_labels,
         )
 
         if self.ordered is None:
             self.ordered = sorted(self.by_slot.values(), key=attrgetter("id", "slot"))
-        endpoints = self.ordered
-        if record.skip:
-            skip = set(record.skip)
-            endpoints = [endpoint for endpoint in endpoints if endpoint.slot not in skip]
 
-        picked = pick(policy, work, endpoints, self.draw)
-        return None if picked is None else picked.slot
+        self.set_skipped(record.skip, True)
+        decision = pick(policy, work, self.ordered, self.draw, may_skip=bool(record.skip))
+        self.set_skipped(record.skip, False)
+
+        return to_wit(decision)
 
     def observe(self, ended: list[wit.Observation]) -> None:
         if not hasattr(policy, "observe"):
@@ -144,9 +155,20 @@ class Pool:
 
         for record in ended:
             if endpoint := self.by_slot.get(record.slot):
-                outcome = record.outcome.name.lower()
-                observation = Observation(outcome, record.latency_us, record.duration_us)
+                observation = Observation(
+                    outcome=record.outcome.name.lower(),
+                    latency_us=record.latency_us,
+                    duration_us=record.duration_us,
+                    status=record.status,
+                    retry_after_ms=record.retry_after_ms,
+                )
                 policy.observe(endpoint, observation)
+
+    def set_skipped(self, slots: list[int], is_skipped: bool) -> None:
+        for slot in slots:
+            # An endpoint that the work has tried may have left the pool.
+            if endpoint := self.by_slot.get(slot):
+                endpoint.is_skipped = is_skipped
 
     def draw(self, count: int) -> int:
         self.draws += 1

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from routing import Endpoint, Inputs, Work
 
-# The optional inputs, such as `metrics=True` or `headers=["x-model"]`.
+# The optional inputs, such as `metrics=True` or `attributes=["body:/model"]`.
 inputs = Inputs()
 
 

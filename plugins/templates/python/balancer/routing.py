@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from types import ModuleType
-from typing import Literal
+from typing import Literal, Union
 
 _MASK = (1 << 64) - 1
+
+
+def _draw_first(count: int) -> int:
+    return 0
 
 
 @dataclass
@@ -22,6 +26,13 @@ class Inputs:
     # The number and size of the input's leading blocks to hash.
     prefix_blocks: int = 0
     block_bytes: int = 0
+    # The names of the work's attributes: "method", "path", "caller", or "body:" and a JSON pointer.
+    attributes: list[str] = field(default_factory=list)
+    # Those "body:" attributes that hold nothing private, and may be recorded with a decision.
+    recorded: list[str] = field(default_factory=list)
+    # JSON pointers to the values to hash instead of the whole input, and keys to leave out of them.
+    prefix_fields: list[str] = field(default_factory=list)
+    ignored_keys: list[str] = field(default_factory=list)
 
 
 @dataclass
@@ -44,6 +55,9 @@ class Work:
     labels: dict[str, str] = field(default_factory=dict)
     headers: dict[str, str] = field(default_factory=dict)
     entry_labels: dict[str, str] = field(default_factory=dict)
+    attributes: dict[str, str] = field(default_factory=dict)
+    # `draw(n)` picks one of `n` tied endpoints.
+    draw: Callable[[int], int] = field(default=_draw_first, repr=False, compare=False)
 
     def label(self, name: str) -> str | None:
         """Returns a label that `inputs.labels` names."""
@@ -52,6 +66,10 @@ class Work:
     def header(self, name: str) -> str | None:
         """Returns an HTTP header that `inputs.headers` names."""
         return self.headers.get(name.lower())
+
+    def attribute(self, name: str) -> str | None:
+        """Returns an attribute that `inputs.attributes` names, such as "path" or "body:/model"."""
+        return self.attributes.get(name)
 
     def entry_label(self, name: str) -> str | None:
         """Returns a label of the node that received the call. A task has none."""
@@ -82,10 +100,21 @@ class Endpoint:
     # The latest report. None stands for a value that is not finite.
     metrics: dict[str, float | None] = field(default_factory=dict)
     stale: bool = False
+    # Whether the endpoint is busy, has asked for a pause, or has been tried for this work.
+    is_skipped: bool = False
 
     def label(self, name: str) -> str | None:
         """Returns the agent's label, or else its node's."""
         return self.labels.get(name, self.node_labels.get(name))
+
+    def label_has(self, name: str, item: str) -> bool:
+        """Returns whether a label, read as a comma-separated list, contains `item`."""
+        listed = self.label(name)
+        # The search rules out most endpoints, for far less fuel than the split.
+        if not item or listed is None or item not in listed:
+            return False
+
+        return item in map(str.strip, listed.split(","))
 
     def metric(self, name: str) -> float | None:
         """Returns a metric if it is fresh and finite. Needs `inputs.metrics`."""
@@ -108,6 +137,27 @@ class Observation:
     # The time until the first byte of an HTTP response's body, or else until the end.
     latency_us: int
     duration_us: int
+    # The status of an HTTP response, and the delay in its `Retry-After`.
+    status: int | None = None
+    retry_after_ms: int | None = None
+
+
+@dataclass
+class Rejection:
+    """An error for the caller. `reject` creates it."""
+
+    status: int
+    message: str
+    retry_after_ms: int | None = None
+
+
+# None lets the work wait. With `|`, the tests would not run on Python 3.9.
+Decision = Union[Endpoint, Rejection, None]  # noqa: UP007
+
+
+def reject(status: int, message: str, *, retry_after_ms: int | None = None) -> Rejection:
+    """Returns the decision to end a call with a status from 400 to 599. A task waits instead."""
+    return Rejection(status, message, retry_after_ms)
 
 
 def split_mix(seed: int) -> int:
@@ -136,21 +186,13 @@ def rendezvous_score(key: int, endpoint: Endpoint) -> float | None:
     return -math.log(uniform) / endpoint.weight
 
 
-def pick(
-    policy: ModuleType,
-    work: Work,
-    endpoints: list[Endpoint],
-    draw: Callable[[int], int] = lambda count: 0,
-) -> Endpoint | None:
-    """Returns the policy's endpoint. `draw(n)` picks one of `n` tied endpoints."""
-    if not endpoints:
-        return None
-    if hasattr(policy, "choose"):
-        # The policy gets a copy, which it may sort.
-        chosen: Endpoint | None = policy.choose(work, endpoints.copy())
-        return chosen
+def _without_skipped(endpoints: Iterable[Endpoint]) -> list[Endpoint]:
+    return [endpoint for endpoint in endpoints if not endpoint.is_skipped]
 
-    score = policy.score
+
+def _best_scored(
+    work: Work, endpoints: list[Endpoint], score: Callable[[Work, Endpoint], float | None]
+) -> Endpoint | None:
     best: list[Endpoint] = []
     best_rank = (math.inf, math.inf, math.inf)
 
@@ -168,5 +210,60 @@ def pick(
             best.append(endpoint)
 
     if len(best) > 1:
-        return best[draw(len(best))]
+        return best[work.draw(len(best))]
     return best[0] if best else None
+
+
+def lowest_score(
+    work: Work, endpoints: Iterable[Endpoint], score: Callable[[Endpoint], float | None]
+) -> Endpoint | None:
+    """Returns the endpoint with the lowest score among those that are not skipped.
+
+    None or NaN excludes an endpoint. Ties go to the least loaded, and then to a random one.
+    """
+    return _best_scored(work, _without_skipped(endpoints), lambda work, endpoint: score(endpoint))
+
+
+def least_loaded(work: Work, endpoints: Iterable[Endpoint]) -> Endpoint | None:
+    """Returns the endpoint with the least work from all nodes, among those that are not skipped."""
+    return _best_scored(work, _without_skipped(endpoints), lambda work, endpoint: 0)
+
+
+def rendezvous(key: int, endpoints: Iterable[Endpoint]) -> Endpoint | None:
+    """Returns the endpoint with the lowest `rendezvous_score` among those that are not skipped."""
+    best = None
+    best_score = math.inf
+
+    for endpoint in _without_skipped(endpoints):
+        score = rendezvous_score(key, endpoint)
+        if score is not None and score < best_score:
+            best = endpoint
+            best_score = score
+    return best
+
+
+def pick(
+    policy: ModuleType,
+    work: Work,
+    endpoints: list[Endpoint],
+    draw: Callable[[int], int] = _draw_first,
+    may_skip: bool = True,
+) -> Decision:
+    """Returns the policy's decision. `draw(n)` picks one of `n` tied endpoints.
+
+    `may_skip` can be false if no endpoint is skipped, which saves fuel.
+    """
+    work.draw = draw
+
+    if hasattr(policy, "decide"):
+        # The policy gets a copy, which it may sort.
+        decision: Decision = policy.decide(work, endpoints.copy())
+        return None if isinstance(decision, Endpoint) and decision.is_skipped else decision
+
+    available = _without_skipped(endpoints) if may_skip else endpoints
+    if not available:
+        return None
+    if hasattr(policy, "choose"):
+        chosen: Endpoint | None = policy.choose(work, available.copy())
+        return chosen
+    return _best_scored(work, available, policy.score)
