@@ -1,6 +1,7 @@
 //! Creates, builds and runs plugins on a live node with each language's real toolchain.
 
 mod balancers;
+mod by_model;
 mod cheapest;
 mod js_agents;
 mod manual;

@@ -1,16 +1,21 @@
 //! The balancer templates of JavaScript, Go, Python and C pass on every input exactly, and select
 //! alike. The components run under the fuel limits of a node.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_policy::{Balancer as _, Feature, Inputs, Observation, Outcome, Slot, Snapshot, Work};
+use quorate_policy::{
+    Balancer as _, Decision, Feature, Inputs, Observation, Outcome, Slot, Snapshot, Work,
+};
 use quorate_types::member::Labels;
 use quorate_types::rng::Rng;
-use quorate_types::routing::{EndpointDetails, EndpointIdentity, MetricReport, WorkInputs};
+use quorate_types::routing::{
+    EndpointDetails, EndpointIdentity, MetricReport, Rejection, WorkInputs,
+};
 use quorate_wasm::{Class, ComponentBalancer, PolicyComponent, PolicyHost, PolicyLimits};
 
 use super::{can_build, done, guest};
@@ -22,7 +27,7 @@ const KEY: u64 = u64::MAX - 2;
 const PREFIX_HASH: u64 = (1 << 63) + 1;
 
 /// Creates the project `mine` in `folder`, overwrites files with these `sources`, and builds it.
-fn build(folder: &Path, lang: &str, sources: &[(&Path, &str)]) -> Arc<PolicyComponent> {
+pub(super) fn build(folder: &Path, lang: &str, sources: &[(&Path, &str)]) -> Arc<PolicyComponent> {
     let dir = folder.join("mine");
     if !dir.exists() {
         done(folder, &["plugin", "new", "mine", "--lang", lang]);
@@ -41,11 +46,11 @@ fn build(folder: &Path, lang: &str, sources: &[(&Path, &str)]) -> Arc<PolicyComp
 }
 
 /// The ids descend while the slots ascend.
-fn id_of(slot: Slot) -> u64 {
+pub(super) fn id_of(slot: Slot) -> u64 {
     u64::MAX - u64::from(slot)
 }
 
-fn fill(policy: &mut ComponentBalancer, slots: &[Slot]) {
+pub(super) fn fill(policy: &mut ComponentBalancer, slots: &[Slot]) {
     let value = |feature, slot| match feature {
         Feature::Id => id_of(slot).cast_signed(),
         Feature::Weight => 2,
@@ -88,7 +93,7 @@ fn assert_selects(template: &PolicyComponent) {
     assert_eq!(picked(&mut policy, &[]), [2, 7]);
 }
 
-fn labels(pairs: &[(&str, &str)]) -> Labels {
+pub(super) fn labels(pairs: &[(&str, &str)]) -> Labels {
     pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
 }
 
@@ -105,10 +110,14 @@ fn details(slot: Slot, stale: bool) -> (Slot, EndpointDetails) {
     (slot, EndpointDetails { identity: Arc::new(identity), metrics: Some(Arc::new(report)) })
 }
 
+fn rendezvous_hash(slot: Slot) -> u64 {
+    Rng::new(Rng::new(KEY).next_u64() ^ id_of(slot)).next_u64()
+}
+
 /// The witness's description of the work of [`assert_passes_inputs`] and of an endpoint.
 fn description(slot: Slot, metrics: &str) -> String {
     let id = id_of(slot);
-    let hash = Rng::new(Rng::new(KEY).next_u64() ^ id).next_u64();
+    let hash = rendezvous_hash(slot);
     // The upper half of the hash decides the first six digits.
     let uniform = f64::from(u32::try_from(hash >> 32).expect("32 bits")) / f64::from(u32::MAX);
     let score = -uniform.ln() / 2.0;
@@ -137,6 +146,8 @@ fn assert_passes_inputs(witness: &PolicyComponent) {
         headers: vec!["x-model".to_owned()],
         prefix_blocks: 2,
         block_bytes: 64,
+        may_reject: true,
+        ..Inputs::default()
     };
     assert_eq!(policy.inputs(), Some(&wanted));
 
@@ -174,6 +185,66 @@ fn assert_passes_inputs(witness: &PolicyComponent) {
     assert!(format!("{refused:?}").contains("cannot restore the snapshot"), "{refused:?}");
 }
 
+fn decide(policy: &mut ComponentBalancer, attributes: &[(&str, &str)], skip: &[Slot]) -> Decision {
+    let inputs = WorkInputs { key: Some(KEY), ..WorkInputs::default() };
+    let work = Work { inputs, attributes: labels(attributes), skip, ..Work::default() };
+    policy.decide(0, &work).expect("a decision")
+}
+
+fn assert_helpers_pass_over_skipped(decider: &PolicyComponent) {
+    let mut policy = decider.open(b"", 1).expect("opened");
+    fill(&mut policy, &SLOTS);
+    policy.patch(Feature::TotalInFlight, &[2, 7, 9], &[7, 5, 6]).expect("patched");
+
+    let mut owners = SLOTS;
+    owners.sort_by_key(|slot| Reverse(rendezvous_hash(*slot)));
+    let orders =
+        [("/least-loaded", [5, 7, 9, 2]), ("/lowest-score", SLOTS), ("/rendezvous", owners)];
+
+    for (path, order) in orders {
+        let attributes = [("path", path)];
+        for (rank, slot) in order.into_iter().enumerate() {
+            let decision = decide(&mut policy, &attributes, &order[..rank]);
+            assert_eq!(decision, Decision::Endpoint(slot), "{path}");
+        }
+        assert_eq!(decide(&mut policy, &attributes, &SLOTS), Decision::Wait, "{path}");
+    }
+
+    let first = [("path", "/first")];
+    assert_eq!(decide(&mut policy, &first, &[9]), Decision::Wait, "the first one is skipped");
+    assert_eq!(decide(&mut policy, &first, &[]), Decision::Endpoint(9));
+}
+
+fn assert_sees_requests_and_responses(decider: &PolicyComponent) {
+    let mut policy = decider.open(b"", 1).expect("opened");
+    let wanted = policy.inputs().expect("inputs");
+    assert_eq!(wanted.attributes, ["path", "body:/model"]);
+    assert_eq!(wanted.recorded, ["body:/model"]);
+    assert_eq!(wanted.prefix_fields, ["/tools", "/messages"]);
+    assert_eq!(wanted.ignored_keys, ["cache_control"]);
+
+    fill(&mut policy, &SLOTS);
+    let rejection = |message: &str| Decision::Reject(Rejection::new(429, message, Some(2_000)));
+    let small = [("body:/model", "small")];
+    assert_eq!(decide(&mut policy, &small, &SLOTS), rejection("4 of 4 0 0 small"));
+
+    let refused = Observation {
+        status: Some(429),
+        retry_after_ms: Some(u32::MAX),
+        ..Observation::new(7, 10, Outcome::Refused)
+    };
+    policy.observe(&[refused]).expect("observed");
+    let seen = format!("1 of 4 429 {}", u32::MAX);
+    assert_eq!(decide(&mut policy, &small, &[7]), rejection(&format!("{seen} small")));
+
+    // With one of these paddings, the message's limit falls inside a character.
+    for padding in ["", "x"] {
+        let long = format!("{padding}{}", "é".repeat(500));
+        let decision = decide(&mut policy, &[("body:/model", long.as_str())], &[7]);
+        assert_eq!(decision, rejection(&format!("{seen} {long}")));
+    }
+}
+
 fn template_works(lang: &str, file: &str) {
     if !can_build(lang) {
         return;
@@ -182,6 +253,10 @@ fn template_works(lang: &str, file: &str) {
     let folder = tempfile::tempdir().expect("a folder");
     assert_selects(&build(folder.path(), lang, &[]));
     assert_passes_inputs(&build(folder.path(), lang, &[(&guest("witness").join(file), file)]));
+
+    let decider = build(folder.path(), lang, &[(&guest("decider").join(file), file)]);
+    assert_helpers_pass_over_skipped(&decider);
+    assert_sees_requests_and_responses(&decider);
 }
 
 #[test]
