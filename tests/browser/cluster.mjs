@@ -77,12 +77,31 @@ export async function startCluster(nodes) {
     return { id, incarnation, lease: async () => (await until("a lease", next)).lease };
   }
 
+  /** Sends a request to /v1/http as the admin, and returns the response's status. */
+  async function passThrough(path) {
+    const response = await fetch(`${urls[0]}/v1/http/${path}`, { headers: admin });
+    await response.arrayBuffer();
+    return response.status;
+  }
+
+  const proxies = [];
+
+  /** Runs `quorate agent proxy` with these arguments until the cluster stops. */
+  function proxy(...args) {
+    const options = {
+      env: { ...env, QUORATE_URL: urls[0], QUORATE_TOKEN: token },
+      stdio: "ignore",
+    };
+    proxies.push(spawn(BINARY, ["agent", "proxy", ...args], options));
+  }
+
   async function stop() {
     heartbeats.forEach(clearInterval);
+    proxies.forEach((child) => child.kill("SIGKILL"));
     dev.kill("SIGTERM");
     await exited;
     rmSync(home, { recursive: true, force: true, maxRetries: 5 });
   }
 
-  return { dashboard, request, call, worker, stop };
+  return { dashboard, request, call, passThrough, worker, proxy, stop };
 }

@@ -12,6 +12,7 @@ import { pauses } from "./pauses.mjs";
 import { resources } from "./resources.mjs";
 import { routing } from "./routing.mjs";
 import { sessions } from "./sessions.mjs";
+import { traffic } from "./traffic.mjs";
 import { workflows } from "./workflows.mjs";
 
 // tests/browser/run installs Playwright under target/.
@@ -313,6 +314,7 @@ async function oneNode(t, { cluster, page, base, open, see, button }) {
   await routing(t, { cluster, page, base, open, see, confirm });
   await sessions(t, { cluster, page, base, open, see, button, confirm });
   await pauses(t, { cluster, page, open, see, button, confirm });
+  await traffic(t, { cluster, page, base, open, see });
 }
 
 /** Four nodes are the fewest that form a council. */

@@ -67,6 +67,7 @@ const FILES: &[(&str, &str, &str)] = &[
     embed!("pages/task-actions.js", SCRIPT),
     embed!("pages/task.js", SCRIPT),
     embed!("pages/tasks.js", SCRIPT),
+    embed!("pages/traffic.js", SCRIPT),
 ];
 
 fn headers(content_type: &'static str) -> [(HeaderName, &'static str); 5] {

@@ -37,7 +37,7 @@ function growth(before, after) {
 }
 
 /** Interpolates a quantile, in microseconds, from cumulative buckets whose bounds are seconds. */
-function quantile(buckets, share) {
+export function quantile(buckets, share) {
   const rank = share * buckets["+Inf"];
   if (!rank) return null;
   const finite = Object.entries(buckets).filter(([bound]) => bound !== "+Inf");

@@ -32,6 +32,7 @@ import {
   time,
 } from "../widgets.js";
 import { nodeNames } from "./agents.js";
+import { trafficCard } from "./traffic.js";
 
 const EXAMPLES = {
   balancer: "quorate policy apply load-aware --canary 5%,25%",
@@ -281,7 +282,11 @@ async function slotCards(policy, slots, route) {
 export async function policies(route) {
   const wanted = parseSlot(route.params.slot ?? "") ?? parseSlot("balancer");
   const { kind } = wanted;
-  const slots = (await readSlots())[kind];
+  const [allSlots, traffic] = await Promise.all([
+    readSlots(),
+    kind === "balancer" && trafficCard(route),
+  ]);
+  const slots = allSlots[kind];
   // The widest slot is the default. For a token that is limited to namespaces, it has a scope.
   const selected = isScoped(wanted) ? slots.find(({ slot }) => slot === wanted.slot) : slots.at(-1);
 
@@ -300,5 +305,6 @@ export async function policies(route) {
     ]),
     slots.length > 0 && slotTable(slots, selected, route),
     selected ? await slotCards(selected, slots, route) : card(null, null, missing),
+    traffic,
   ];
 }
