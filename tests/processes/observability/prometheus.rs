@@ -33,7 +33,11 @@ fn promtool(arguments: &[&str], input: Stdio) {
 
 fn panel_queries() -> Vec<String> {
     let dashboard: Value = serde_json::from_str(DASHBOARD).expect("JSON");
-    let panels = dashboard["panels"].as_array().expect("panels").iter();
+    let outer = dashboard["panels"].as_array().expect("panels");
+    // A collapsed row holds its panels itself.
+    let inner = outer.iter().filter_map(|row| row["panels"].as_array()).flatten();
+
+    let panels = outer.iter().chain(inner);
     let targets = panels.filter_map(|panel| panel["targets"].as_array()).flatten();
     targets.map(|target| target["expr"].as_str().expect("a query").to_owned()).collect()
 }
@@ -145,8 +149,10 @@ async fn every_server_reports_the_cluster_in_a_bounded_number_of_series() {
     let queries = panel_queries().join(" ") + ALERTS;
     let names = queries.split(|next: char| !next.is_ascii_alphanumeric() && next != '_');
     let names = names.filter(|name| name.starts_with("quorate_") || name.starts_with("process_"));
-    // These nodes have no council and no TLS. The doctor's tests fire the alert on certificates.
-    let is_absent = |name: &&str| name.contains("_council_") || name.contains("_certificate_");
+    // These nodes have no council, no TLS and no requests to `/v1/http`. The doctor's tests fire
+    // the alert on certificates.
+    let absent = ["_council_", "_certificate_", "_routed_"];
+    let is_absent = |name: &&str| absent.iter().any(|part| name.contains(part));
     let names: BTreeSet<&str> = names.filter(|name| !is_absent(name)).collect();
     for name in names {
         let is_exported = all.split(['\n', ' ', '{']).any(|word| word == name);
