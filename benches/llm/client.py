@@ -5,7 +5,7 @@ import json
 import random
 import socket
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 import aiohttp
@@ -29,6 +29,14 @@ class Entry:
 
 
 @dataclass(frozen=True)
+class Body:
+    """A request as it is sent. The path follows an entry's URL."""
+
+    path: str
+    data: bytes
+
+
+@dataclass(frozen=True)
 class Reply:
     server: int
     hits: int
@@ -37,8 +45,24 @@ class Reply:
     first_byte_seconds: float
 
 
+def plain_chat(request: Request) -> Body:
+    """Puts the whole prompt in one message."""
+    # The `openai` package also puts the messages first.
+    fields = {
+        "messages": [{"role": "user", "content": render(request.blocks)}],
+        "model": "mock",
+        "max_completion_tokens": max(request.output_tokens, 1),
+        "stream": True,
+    }
+    return Body("/v1/chat/completions", json.dumps(fields).encode())
+
+
 async def replay(
-    trace: Sequence[Request], entries: Sequence[Entry], speed_up: float, seed: int
+    trace: Sequence[Request],
+    bodies: Iterable[Body],
+    entries: Sequence[Entry],
+    speed_up: float,
+    seed: int,
 ) -> list[tuple[Reply, float]]:
     """Sends each request at its time, to a random entry.
 
@@ -48,16 +72,16 @@ async def replay(
     choose = random.Random(seed).choice
     start = time.perf_counter() - trace[0].arrival_seconds / speed_up
 
-    async def send(request: Request, entry: Entry, due: float) -> tuple[Reply, float]:
-        reply = await _chat(session, entry, request)
+    async def send(request: Request, body: Body, entry: Entry, due: float) -> tuple[Reply, float]:
+        reply = await _chat(session, entry, request, body)
         return reply, time.perf_counter() - due - reply.work_seconds / speed_up
 
     sent = []
     async with _session() as session, asyncio.TaskGroup() as group:
-        for request in trace:
+        for request, body in zip(trace, bodies, strict=True):
             due = start + request.arrival_seconds / speed_up
             await asyncio.sleep(due - time.perf_counter())
-            sent.append(group.create_task(send(request, choose(entries), due)))
+            sent.append(group.create_task(send(request, body, choose(entries), due)))
     return [task.result() for task in sent]
 
 
@@ -67,6 +91,7 @@ async def time_first_bytes(
     """Sends one request at a time. The entries take turns, so that noise affects them alike."""
     shuffle = random.Random(seed).shuffle
     order = list(entries)
+    body = plain_chat(request)
     samples: dict[str, list[float]] = {name: [] for name in entries}
 
     async with _session() as session:
@@ -74,7 +99,7 @@ async def time_first_bytes(
             # A router may still be busy with one request when the next is sent.
             shuffle(order)
             for name in order:
-                reply = await _chat(session, entries[name], request)
+                reply = await _chat(session, entries[name], request, body)
                 samples[name].append(reply.first_byte_seconds)
 
     return {name: seconds[_WARM_UP_ROUNDS:] for name, seconds in samples.items()}
@@ -84,23 +109,17 @@ def _session() -> aiohttp.ClientSession:
     return aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
 
 
-async def _chat(session: aiohttp.ClientSession, entry: Entry, request: Request) -> Reply:
+async def _chat(
+    session: aiohttp.ClientSession, entry: Entry, request: Request, body: Body
+) -> Reply:
     headers = {"Content-Type": "application/json"}
     if entry.token:
         headers["Authorization"] = f"Bearer {entry.token}"
-    # The `openai` package also puts the messages first.
-    body = {
-        "messages": [{"role": "user", "content": render(request.blocks)}],
-        "model": "mock",
-        "max_completion_tokens": max(request.output_tokens, 1),
-        "stream": True,
-    }
-    data = json.dumps(body).encode()
 
     started = time.perf_counter()
-    url = f"{entry.url}/v1/chat/completions"
+    url = entry.url + body.path
     try:
-        async with session.post(url, data=data, headers=headers) as response:
+        async with session.post(url, data=body.data, headers=headers) as response:
             _acknowledge(response)
             stream = await response.content.readany()
             first_byte_seconds = time.perf_counter() - started

@@ -13,7 +13,7 @@ import platform
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
 from importlib.metadata import version
@@ -21,7 +21,7 @@ from pathlib import Path
 
 import client
 import routers
-from client import Entry, Reply, ReplyError
+from client import Body, Entry, Reply, ReplyError
 from routers import Processes, StartError
 from traces import SERVERS, Request, TraceError, pooled_hits, read_trace
 
@@ -55,6 +55,7 @@ def parse_options() -> argparse.Namespace:
     add = parser.add_argument
     add("trace", type=Path, help="JSON lines in Mooncake's format, plain or compressed with xz")
     add("--only", choices=PARTS, help="run one part")
+    add("--only-prefix-cache", action="store_true", help="leave the other routers out of `cache`")
     add("--requests", type=positive, help="replay only this many requests")
     add("--speed-up", type=positive, default=60, help="divisor of all arrival and service times")
     add("--rounds", type=positive, default=2000, help="requests per router in `latency`")
@@ -63,15 +64,22 @@ def parse_options() -> argparse.Namespace:
     return parser.parse_args()
 
 
+def replay_through(
+    start: Start, trace: Sequence[Request], bodies: Iterable[Body], options: argparse.Namespace
+) -> list[tuple[Reply, float]]:
+    """Replays a trace through a new router, to servers with empty caches."""
+    with ExitStack() as stack:
+        processes = Processes(stack)
+        entries = start(processes, routers.model_servers(processes, SERVERS, options.speed_up))
+        return asyncio.run(client.replay(trace, bodies, entries, options.speed_up, options.seed))
+
+
 def compare_caches(trace: Sequence[Request], options: argparse.Namespace) -> list[Row]:
+    names = [PREFIX_CACHE] if options.only_prefix_cache else list(SYSTEMS)
     results = {}
-    for name, start in SYSTEMS.items():
+    for name in names:
         print(f"replaying through {name}", file=sys.stderr)
-        with ExitStack() as stack:
-            processes = Processes(stack)
-            entries = start(processes, routers.model_servers(processes, SERVERS, options.speed_up))
-            replay = client.replay(trace, entries, options.speed_up, options.seed)
-            results[name] = asyncio.run(replay)
+        results[name] = replay_through(SYSTEMS[name], trace, map(client.plain_chat, trace), options)
 
     blocks = sum(len(request.blocks) for request in trace)
     pooled = pooled_hits(trace)

@@ -4,6 +4,7 @@ Usage: model_servers.py COUNT SPEED_UP
 
 Prints the servers' URLs as one line of JSON. A reply is a stream of two chunks: one when the missed
 blocks are computed, and one after the last token. The second names the server and its cache hits.
+The servers also read OpenAI's responses and Anthropic's messages, and give them the same reply.
 """
 
 import asyncio
@@ -18,6 +19,12 @@ from traces import CACHE_BLOCKS, MISS_SECONDS, TOKEN_SECONDS, Cache, split
 
 # Far above the largest prompt of a published trace.
 _BODY_BYTES_MAX = 64 << 20
+# Each API's path, with its field for the length of the reply.
+_LENGTH_FIELDS = {
+    "/v1/chat/completions": "max_completion_tokens",
+    "/v1/responses": "max_output_tokens",
+    "/v1/messages": "max_tokens",
+}
 
 
 class ModelServer:
@@ -30,10 +37,10 @@ class ModelServer:
 
     async def complete(self, request: web.Request) -> web.StreamResponse:
         body = json.loads(await request.read())
-        blocks = split(body["messages"][0]["content"])
+        blocks = split(_prompt(body))
         hits = self._cache.admit(blocks)
         prefill_seconds = (len(blocks) - hits) * MISS_SECONDS
-        decode_seconds = body["max_completion_tokens"] * TOKEN_SECONDS
+        decode_seconds = body[_LENGTH_FIELDS[request.path]] * TOKEN_SECONDS
 
         await asyncio.sleep(prefill_seconds / self._speed_up)
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
@@ -52,6 +59,14 @@ class ModelServer:
         return response
 
 
+def _prompt(body: Any) -> str:
+    """Joins the texts in the order in which a model reads them, whatever their order in the body."""
+    tools = [tool.get("function", tool)["description"] for tool in body.get("tools", [])]
+    system = body.get("system") or body.get("instructions") or ""
+    messages = [message["content"] for message in body.get("messages") or body["input"]]
+    return "".join([*tools, system, *messages])
+
+
 def _chunk(text: str, finish_reason: str | None, **fields: Any) -> bytes:
     choice = {"index": 0, "delta": {"content": text}, "finish_reason": finish_reason}
     chunk = {"object": "chat.completion.chunk", "choices": [choice], **fields}
@@ -67,7 +82,9 @@ async def main(count: int, speed_up: float) -> None:
     urls = []
     for index in range(count):
         app = web.Application(client_max_size=_BODY_BYTES_MAX)
-        app.router.add_post("/v1/chat/completions", ModelServer(index, speed_up).complete)
+        server = ModelServer(index, speed_up)
+        for path in _LENGTH_FIELDS:
+            app.router.add_post(path, server.complete)
         app.router.add_get("/{path:.*}", _describe)
         runner = web.AppRunner(app, access_log=None)
         await runner.setup()

@@ -34,6 +34,8 @@ class Request:
     arrival_seconds: float
     blocks: list[int]
     output_tokens: int
+    # The leading blocks that are a system prompt or tools. A trace file does not tell them apart.
+    preamble_blocks: int = 0
 
 
 class Cache:
