@@ -21,6 +21,8 @@ _CHECK_SECONDS = 2
 _FAILED_CHECKS_MAX = 3
 # As in the manual's configuration of nginx.
 _KEEPALIVE_SECONDS = 4
+# The `anthropic` package sends its key in `x-api-key`.
+_FORWARDED_HEADERS = ("Authorization", "x-api-key", "Content-Type")
 
 
 @functools.cache
@@ -89,7 +91,9 @@ class Balancer:
     ) -> aiohttp.ClientResponse | None:
         """Returns `None` if nothing was sent, because the server takes no connections."""
         url = server.url + request.raw_path
-        headers = {name: request.headers[name] for name in ("Authorization", "Content-Type")}
+        headers = {
+            name: request.headers[name] for name in _FORWARDED_HEADERS if name in request.headers
+        }
         try:
             return await self._requests.post(url, data=body, headers=headers, ssl=self.tls())
         except aiohttp.ClientConnectorCertificateError:

@@ -70,6 +70,21 @@ def hosted_order(options: Options) -> Path:
     return _cached(options, "hosted", [example], build) / "order/order.wasm"
 
 
+def example_policies(options: Options, *names: str) -> list[Path]:
+    """Returns the components of example policies, which are crates of the plugins workspace."""
+    # The linker of this target produces a component.
+    target = "wasm32-wasip2"
+    subprocess.run(["rustup", "--quiet", "target", "add", target], cwd=ROOT, check=True)
+
+    # The build of the built-in plugins has compiled the binding generator in this folder.
+    folder = options.cache.parent / "plugins"
+    command = ["cargo", "build", "--quiet", "--release", "--locked", "--target", target]
+    command += ["--target-dir", str(folder), *(f"--package={name}" for name in names)]
+    subprocess.run(command, cwd=ROOT / "plugins", check=True)
+
+    return [folder / target / "release" / f"{name.replace('-', '_')}.wasm" for name in names]
+
+
 def _cached(
     options: Options, name: str, sources: list[Path], build: Callable[[Path], None]
 ) -> Path:

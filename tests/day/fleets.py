@@ -1,9 +1,10 @@
 """Starts and stops workers and proxies in the ways that the manual prescribes."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from .cluster import DRAIN_TIMEOUT
+from .mocks import ModelServer, Trouble
 from .processes import Command, Process
 from .site import Site
 
@@ -60,12 +61,15 @@ class Fleet:
 class Proxy:
     """A model server, and the `agent proxy` beside it."""
 
-    def __init__(self, site: Site, name: str) -> None:
+    def __init__(
+        self, site: Site, name: str, models: Sequence[str], trouble: Trouble | None = None
+    ) -> None:
         self.name = name
+        self.server = ModelServer(name, models, trouble, site.model, site.verdict, site.closing)
         self._site = site
 
     async def start(self) -> None:
-        self.upstream = await self._site.serve(self._site.model.complete)
+        self.upstream = await self._site.serve(self.server.complete)
         await self._attach()
 
     async def restart(self) -> None:
@@ -77,6 +81,7 @@ class Proxy:
         site = self._site
         command = [str(site.options.binary), "agent", "proxy", self.upstream, "--capability", "llm"]
         command += ["--name", self.name, "--drain-timeout", DRAIN_TIMEOUT]
+        command += ["--label", f"model={','.join(self.server.models)}", "--retry-on", "429"]
 
         self._process: Process = await site.processes.start(self.name, command, site.env("default"))
         await site.waits.until(f"the start of {self.name}", self._process.has_printed, 0.1)

@@ -3,18 +3,24 @@
 import asyncio
 import json
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import Any
 
 from aiohttp import web
 
 from .effects import Effects
 from .gates import Gates
+from .verdict import Verdict
 
 # The time between a payment and its receipt, in which a step that is cut would pay again.
 _BANK_SECONDS = 2
+# The time before a slow server's head. The other servers send theirs at once.
+_SLOW_SECONDS = 2
+# A rate-limited server admits one of this many requests.
+_ADMITTED_ONE_IN = 4
 
 
 class Bank:
@@ -42,7 +48,7 @@ class Reply:
 
 
 class Model:
-    """An OpenAI-compatible server. Each application adds a script under the name of its model."""
+    """Replies in OpenAI's format. Each application adds a script under the name of its model."""
 
     def __init__(self, effects: Effects, gates: Gates, closing: asyncio.Event) -> None:
         self.scripts: dict[str, Callable[[Any], Reply]] = {}
@@ -86,6 +92,50 @@ class Model:
         await self._gates.pass_through(reply.effect)
         last = _chunk({}, "tool_calls" if reply.calls else "stop")
         await response.write_eof(last + b"data: [DONE]\n\n")
+
+
+class Trouble(Enum):
+    RATE_LIMITED = auto()
+    SLOW = auto()
+
+
+class ModelServer:
+    """A server that has some of the models, and fails the run if it is asked for another."""
+
+    def __init__(
+        self,
+        name: str,
+        models: Sequence[str],
+        trouble: Trouble | None,
+        model: Model,
+        verdict: Verdict,
+        closing: asyncio.Event,
+    ) -> None:
+        self.name = name
+        self.models = models
+        self.admitted = 0
+        self.refused = 0
+        self._trouble = trouble
+        self._model = model
+        self._verdict = verdict
+        self._closing = closing
+
+    async def complete(self, request: web.Request) -> web.StreamResponse:
+        wanted = (await request.json())["model"]
+        if wanted not in self.models:
+            # It answers all the same, as llama.cpp does, so the caller would notice nothing.
+            self._verdict.fail("models", f"a request for {wanted} reached {self.name}")
+
+        position = self.admitted + self.refused + 1
+        if self._trouble is Trouble.RATE_LIMITED and position % _ADMITTED_ONE_IN != 0:
+            self.refused += 1
+            error = {"error": {"message": "rate limit reached"}}
+            return web.json_response(error, status=429, headers={"Retry-After": "1"})
+
+        self.admitted += 1
+        if self._trouble is Trouble.SLOW and not self._closing.is_set():
+            await asyncio.sleep(_SLOW_SECONDS)
+        return await self._model.complete(request)
 
 
 def _chunk(delta: object, finish_reason: str | None) -> bytes:

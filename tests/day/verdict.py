@@ -48,6 +48,10 @@ class Verdict:
         return not self._failures
 
     @property
+    def failures(self) -> list[str]:
+        return [failure for failures in self._failures.values() for failure in failures]
+
+    @property
     def elapsed(self) -> float:
         return time.monotonic() - self._started
 

@@ -50,5 +50,5 @@ class Applications:
 
     async def verify(self) -> None:
         for application in self.all:
-            async with self._site.checked(application.name, "the check of stored data"):
+            async with self._site.checked(application.name, "the final check"):
                 await application.verify()

@@ -27,7 +27,7 @@ class Application(ABC):
         """Does one thing as a user, without any retry, and raises unless the outcome is right."""
 
     async def verify(self) -> None:
-        """Checks that the data of all completed requests is still whole."""
+        """Runs after the last request, for example to check that stored data is still whole."""
 
     async def simulate_user(self, user: int) -> None:
         site = self.site

@@ -1,18 +1,28 @@
 """Streams with the `openai` package from model servers behind `agent proxy`."""
 
+import asyncio
+import shutil
 from random import Random
 from typing import Any
 
 from llm.upstream import Order
 from openai import AsyncOpenAI, DefaultAsyncHttpxClient
 
+from .. import builds
+from ..events import policies
 from ..fleets import Proxy
-from ..mocks import Reply
+from ..mocks import Reply, Trouble
 from ..site import Site
-from ..verdict import expect_equal
+from ..verdict import Violation, expect_equal
+from . import chat
 from .base import Application
 
 MODEL = "writer"
+
+# Only one server has this model, and it has no other.
+_OTHER_MODEL = "example/Translator-1.5B"
+# With an even choice among the four servers, one is left out in 1 of 10 million runs.
+_FINAL_REQUESTS = 60
 
 
 class Streams(Application):
@@ -22,12 +32,25 @@ class Streams(Application):
         super().__init__(site)
         self.users = 9 if site.options.rolling else 3
         self.planned_seconds = site.options.stream_seconds
-        self.proxies = [Proxy(site, "proxy-1"), Proxy(site, "proxy-2")]
         site.model.scripts[MODEL] = self._reply
+        site.model.scripts[_OTHER_MODEL] = self._reply
+
+        models = [MODEL, chat.MODEL]
+        # The operator restarts these.
+        self.proxies = [Proxy(site, "proxy-1", models), Proxy(site, "proxy-2", models)]
+        self._rate_limited = Proxy(site, "rate-limited", models, Trouble.RATE_LIMITED)
+        self._slow = Proxy(site, "slow", models, Trouble.SLOW)
+        self._other_model = Proxy(site, "other-model", [_OTHER_MODEL])
+
+        components = builds.example_policies(site.options, *policies.MODEL_BALANCERS)
+        for name, component in zip(policies.MODEL_BALANCERS, components, strict=True):
+            shutil.copy(component, site.home / f"{name}.wasm")
 
     async def start(self) -> None:
-        for proxy in self.proxies:
-            await proxy.start()
+        async with asyncio.TaskGroup() as starts:
+            starts.create_task(policies.route_models(self.site, policies.MODEL_BALANCERS[0]))
+            for proxy in [*self.proxies, self._rate_limited, self._slow, self._other_model]:
+                starts.create_task(proxy.start())
 
         self._client = AsyncOpenAI(
             base_url=self.site.model_url,
@@ -39,9 +62,31 @@ class Streams(Application):
         self.site.stack.push_async_callback(self._client.close)
 
     async def request(self, number: int, random: Random) -> None:
+        await self._ask(MODEL, number)
+
+    async def verify(self) -> None:
+        """Checks that the troubled servers are still in the pool."""
+        numbers = self.site.numbers
+        slow = self._slow.server
+        admitted_before = slow.admitted
+
+        async with asyncio.TaskGroup() as requests:
+            requests.create_task(self._ask(_OTHER_MODEL, next(numbers)))
+            for _ in range(_FINAL_REQUESTS):
+                requests.create_task(self._ask(MODEL, next(numbers)))
+
+        refused = self._rate_limited.server.refused
+        self.site.verdict.completed["slow replies"] = admitted_before
+        self.site.verdict.completed["refusals"] = refused
+        if slow.admitted == admitted_before:
+            raise Violation(f"the slow server got none of the last {_FINAL_REQUESTS} requests")
+        if not refused:
+            raise Violation("the rate-limited server got no request")
+
+    async def _ask(self, model: str, number: int) -> None:
         prompt = f"stream-{number}"
         stream = await self._client.chat.completions.create(
-            model=MODEL, messages=[{"role": "user", "content": prompt}], stream=True
+            model=model, messages=[{"role": "user", "content": prompt}], stream=True
         )
         async with stream:
             choices = [chunk.choices[0] async for chunk in stream]
