@@ -10,7 +10,7 @@ import os
 import shutil
 import tempfile
 import unittest
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -59,6 +59,8 @@ class QuietVerdict(Verdict):
 
 
 class ClusterTest(unittest.IsolatedAsyncioTestCase):
+    maxDiff = None
+
     async def asyncSetUp(self) -> None:
         # The debug mode that unittest turns on would report every busy moment of the load.
         asyncio.get_running_loop().set_debug(False)
@@ -205,6 +207,30 @@ class Models(ClusterTest):
         self.assertEqual(self.violations(), [])
         counts = ", ".join(f"{server.name} {len(server.arrivals)}" for server in self.servers)
         print(f"{len(self.load.outcomes)} requests: {counts} ...", end=" ", flush=True)
+
+    async def check_move(self, vacate: Callable[[Server], Awaitable[None]]) -> None:
+        """Makes all proxies but the rate-limited one move to another node at the same time."""
+        first, second, third = self.cluster.servers
+        for server in self.servers:
+            # With fewer than three URLs, a proxy starts at the first.
+            home = third if server.is_rate_limited else first
+            await self.start_proxy(server, "--retry-on", "429", "--url", f"{home.url},{second.url}")
+            # A move takes little time, so requests must be frequent to meet it.
+            server.reply_seconds = 0.05
+        await self.apply_example("by-model")
+
+        async with self.load.running(CONCURRENCY):
+            await self.wait_for_requests(reaching=self.servers)
+            await vacate(first)
+            await self.wait_for_requests(reaching=self.servers)
+
+        self.assertEqual(self.violations(), [])
+
+    async def test_model_outlasts_the_restart_of_its_proxies_node(self) -> None:
+        await self.check_move(self.restart_node)
+
+    async def test_model_outlasts_the_drain_of_its_proxies_node(self) -> None:
+        await self.check_move(lambda node: self.cluster.run(f"node drain {node.id}"))
 
     async def test_backup_gets_only_what_the_others_refuse(self) -> None:
         await self.start_proxies("--retry-on", "429")
