@@ -3,7 +3,7 @@
 #include "routing.h"
 
 static label_t small = {"model", "small"};
-static label_t both = {"model", "org/large, small"};
+static label_t both = {"model", "org/large,small"};
 static label_t rare = {"model", "rare"};
 
 static const endpoint_t busy = {.labels = {&small, 1}, .total_in_flight = 2};
@@ -27,7 +27,7 @@ int main(void) {
     assert(route("rare").endpoint == NULL && route("rare").status == 0);
 
     assert(route("large").status == 404);
-    assert(route("org/large, small").status == 404);
+    assert(route("org/large,small").status == 404);
     assert(route("").status == 404);
     assert(route(NULL).status == 400);
 }

@@ -4,7 +4,7 @@ import "testing"
 
 func TestRequestsAreRoutedByModel(t *testing.T) {
 	busy := &Endpoint{Labels: map[string]string{"model": "small"}, TotalInFlight: 2}
-	idle := &Endpoint{Labels: map[string]string{"model": "org/large, small"}}
+	idle := &Endpoint{Labels: map[string]string{"model": "org/large,small"}}
 	full := &Endpoint{Labels: map[string]string{"model": "rare"}, IsSkipped: true}
 
 	for model, want := range map[string]Decision{
@@ -12,7 +12,7 @@ func TestRequestsAreRoutedByModel(t *testing.T) {
 		"org/large":        idle,
 		"rare":             nil,
 		"large":            Reject(404, "no server has the model large"),
-		"org/large, small": Reject(404, "no server has the model org/large, small"),
+		"org/large,small": Reject(404, "no server has the model org/large,small"),
 		"":                 Reject(404, "no server has the model "),
 	} {
 		work := &Work{Attributes: map[string]string{"body:/model": model}}

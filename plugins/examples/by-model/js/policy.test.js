@@ -7,7 +7,7 @@ import { Endpoint, Work, pick } from "./routing.js";
 const server = (models, fields) =>
   new Endpoint({ labels: new Map([["model", models]]), ...fields });
 const busy = server("small", { inFlight: 2 });
-const idle = server("org/large, small");
+const idle = server("org/large,small");
 const full = server("rare", { isSkipped: true });
 
 function route(model) {
@@ -25,6 +25,6 @@ test("a request waits while the model's servers are busy", () => {
 });
 
 test("an unknown or missing model is rejected", () => {
-  for (const model of ["large", "org/large, small", ""]) assert.equal(route(model).status, 404);
+  for (const model of ["large", "org/large,small", ""]) assert.equal(route(model).status, 404);
   assert.equal(pick(policy, new Work(), [idle]).status, 400);
 });

@@ -4,7 +4,7 @@ import policy
 from routing import Decision, Endpoint, Work, pick, reject
 
 BUSY = Endpoint(labels={"model": "small"}, total_in_flight=2)
-IDLE = Endpoint(labels={"model": "org/large, small"})
+IDLE = Endpoint(labels={"model": "org/large,small"})
 FULL = Endpoint(labels={"model": "rare"}, is_skipped=True)
 
 
@@ -21,6 +21,6 @@ class TestPolicy(unittest.TestCase):
         self.assertIsNone(route("rare"))
 
     def test_an_unknown_or_missing_model_is_rejected(self) -> None:
-        for model in ["large", "org/large, small", ""]:
+        for model in ["large", "org/large,small", ""]:
             self.assertEqual(route(model), reject(404, f"no server has the model {model}"))
         self.assertEqual(pick(policy, Work(), [IDLE]), reject(400, "the request names no model"))

@@ -2,7 +2,6 @@
 
 #include "routing.h"
 
-#include <ctype.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
@@ -46,16 +45,11 @@ bool endpoint_label_has(const endpoint_t *endpoint, const char *name, const char
 
     size_t item_length = strlen(item);
     while (*rest) {
-        const char *start = rest;
-        while (*rest && *rest != ',') rest++;
-        const char *end = rest;
-        if (*rest) rest++;
+        size_t length = strcspn(rest, ",");
+        if (length == item_length && memcmp(rest, item, length) == 0) return true;
 
-        while (start < end && isspace((unsigned char)*start)) start++;
-        while (start < end && isspace((unsigned char)end[-1])) end--;
-        if ((size_t)(end - start) == item_length && memcmp(start, item, item_length) == 0) {
-            return true;
-        }
+        rest += length;
+        if (*rest == ',') rest++;
     }
     return false;
 }

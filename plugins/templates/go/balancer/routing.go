@@ -127,7 +127,7 @@ func (e *Endpoint) Label(name string) string {
 // LabelHas says whether a label, read as a comma-separated list, contains the item.
 func (e *Endpoint) LabelHas(name, item string) bool {
 	for listed := range strings.SplitSeq(e.Label(name), ",") {
-		if item != "" && strings.TrimSpace(listed) == item {
+		if item != "" && listed == item {
 			return true
 		}
 	}

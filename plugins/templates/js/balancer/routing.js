@@ -99,7 +99,7 @@ export class Endpoint {
     // The search rules out most endpoints, for far less fuel than the split.
     if (!item || !list?.includes(item)) return false;
 
-    return list.split(",").some((listed) => listed.trim() === item);
+    return list.split(",").includes(item);
   }
 
   /** Returns a metric if it is fresh and finite, or else `undefined`. Needs `inputs.metrics`. */

@@ -114,7 +114,7 @@ class Endpoint:
         if not item or listed is None or item not in listed:
             return False
 
-        return item in map(str.strip, listed.split(","))
+        return item in listed.split(",")
 
     def metric(self, name: str) -> float | None:
         """Returns a metric if it is fresh and finite. Needs `inputs.metrics`."""
