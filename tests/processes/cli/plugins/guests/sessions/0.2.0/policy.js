@@ -8,3 +8,10 @@ export function choose({ key }, endpoints) {
   if (!sessions.has(key)) sessions.set(key, { first: Number(key % 4n) });
   return endpoints[sessions.get(key).first % endpoints.length];
 }
+
+// With this function, `plugin check` shows whether the fuel for an observation leaves room for one.
+const outcomes = new Map();
+
+export function observe(endpoint, { outcome }) {
+  outcomes.set(endpoint.name, outcome);
+}
