@@ -54,7 +54,7 @@ async function addReading(readings) {
   const rows = parseRows(text);
   const reading = { at: performance.now(), rows, total: sum([...rows.values()].map(requests)) };
 
-  // The total falls if the node has restarted, or has not answered.
+  // The total falls if the node has restarted, has not answered, or has forgotten idle servers.
   if (reading.total < readings.at(-1)?.total) readings.length = 0;
   if (!text) return;
 
