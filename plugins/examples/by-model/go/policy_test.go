@@ -8,12 +8,12 @@ func TestRequestsAreRoutedByModel(t *testing.T) {
 	full := &Endpoint{Labels: map[string]string{"model": "rare"}, IsSkipped: true}
 
 	for model, want := range map[string]Decision{
-		"small":            idle,
-		"org/large":        idle,
-		"rare":             nil,
-		"large":            Reject(404, "no server has the model large"),
+		"small":           idle,
+		"org/large":       idle,
+		"rare":            nil,
+		"large":           Reject(404, "no server has the model large"),
 		"org/large,small": Reject(404, "no server has the model org/large,small"),
-		"":                 Reject(404, "no server has the model "),
+		"":                Reject(404, "no server has the model "),
 	} {
 		work := &Work{Attributes: map[string]string{"body:/model": model}}
 		if got := policy.Pick(work, []*Endpoint{busy, idle, full}, &Random{}); got != want {
