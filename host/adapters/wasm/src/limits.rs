@@ -233,6 +233,12 @@ impl PolicyLimits {
     pub fn fuel_for_items(&self, items: usize) -> u64 {
         self.bulk_fuel.saturating_add(self.item_fuel.saturating_mul(count(items)))
     }
+
+    /// Returns the fuel for `observe`. An observation counts twice, because JavaScript spends the
+    /// fuel of one item on converting it.
+    pub fn fuel_for_observations(&self, observations: usize) -> u64 {
+        self.fuel_for_items(observations.saturating_mul(2))
+    }
 }
 
 fn count(items: usize) -> u64 {

@@ -255,7 +255,8 @@ impl Trial<'_, BalancerWorld> {
         }
         let in_flight = picked(&mut policy)?;
         policy.observe(&ended(&in_flight, 0)).map_err(|fault| error_chain(&fault))?;
-        costs.push(("observe", policy.fuel_used(), self.limits.fuel_for_items(in_flight.len())));
+        let allowed = self.limits.fuel_for_observations(in_flight.len());
+        costs.push(("observe", policy.fuel_used(), allowed));
         let saved = policy.save().map_err(|fault| error_chain(&fault))?;
         costs.push(("save", policy.fuel_used(), self.limits.open_fuel));
         let restored = self.component.restore(self.config, SEED, &saved);

@@ -213,7 +213,7 @@ impl Balancer for ComponentBalancer {
     }
 
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
-        let fuel = self.limits.fuel_for_items(ended.len());
+        let fuel = self.limits.fuel_for_observations(ended.len());
         self.enter(fuel, |guest, store, pool| guest.observe(store, pool, ended))
     }
 
