@@ -236,7 +236,7 @@ async fn retry_after_may_be_a_date_and_the_body_may_stall(cluster: &TestCluster)
 }
 
 async fn request_waits_a_while_for_its_only_server(cluster: &TestCluster) {
-    let _other = Server::start(cluster, "restart", "other", "-l model=a", 200);
+    let _other = Server::start(cluster, "restart", "neighbour", "-l model=a", 200);
     let mut only = Server::start(cluster, "restart", "only", "-l model=b", 200);
     let of_model = |model| post(cluster, "restart").json(&json!({"model": model}));
     assert_eq!(ask(of_model("b")).await.0, 200);
