@@ -12,7 +12,7 @@ fn servers() -> Vec<Endpoint> {
 
 /// Hashes a prompt whose parts are each a text's number and its length in blocks.
 fn prompt(parts: &[(u64, usize)]) -> Vec<u64> {
-    let blocks = parts.iter().flat_map(|(text, blocks)| std::iter::repeat_n(*text, *blocks));
+    let blocks = parts.iter().flat_map(|(text, blocks)| core::iter::repeat_n(*text, *blocks));
     let chained = blocks.scan(0, |hash, block| {
         *hash = SplitMix64::new(*hash ^ block).draw();
         Some(*hash)
@@ -33,7 +33,7 @@ fn route(pool: &mut Pool, parts: &[(u64, usize)]) -> String {
 }
 
 /// Sends different questions after one shared text, and returns the servers that got them.
-fn ask(pool: &mut Pool, shared: (u64, usize), questions: std::ops::Range<u64>) -> BTreeSet<String> {
+fn ask(pool: &mut Pool, shared: (u64, usize), questions: core::ops::Range<u64>) -> BTreeSet<String> {
     questions.map(|question| route(pool, &[shared, (question, 2)])).collect()
 }
 
