@@ -238,7 +238,7 @@ pub(crate) struct RolloutArgs {
     /// name another count or pass --on-error reject, traps>2 applies.
     #[arg(long, value_name = "LIMITS")]
     pub(crate) rollback_if: Option<RollbackIf>,
-    /// What happens to a request on which a balancer fails: the native fallback picks, or the
+    /// Handling of a request on which a balancer fails: the native fallback picks, or the
     /// request is rejected.
     #[arg(long, value_parser = on_error(), default_value = "fallback", value_name = "MODE")]
     pub(crate) on_error: OnError,

@@ -294,14 +294,14 @@ impl Upstream {
     /// Keeps the availability up to date.
     pub(super) async fn monitor(&self) -> Infallible {
         let mut availability = self.watch();
-        let mut patience = CHECK_TIMEOUT;
+        let mut limit = CHECK_TIMEOUT;
         loop {
             let started = Instant::now();
-            let checked = self.check_while_answering(patience).await;
+            let checked = self.check_while_answering(limit).await;
             // A page that was slow is likely to be slow again, also while no request runs.
-            patience = CHECK_TIMEOUT;
+            limit = CHECK_TIMEOUT;
             if checked.is_ok() {
-                patience = patience.max(2 * started.elapsed());
+                limit = limit.max(2 * started.elapsed());
             }
 
             match checked {
@@ -321,16 +321,16 @@ impl Upstream {
         }
     }
 
-    /// Waits for a check. The server is unavailable meanwhile if it sends nothing at all for `patience`.
-    async fn check_while_answering(&self, patience: Duration) -> Result<(), String> {
+    /// Waits for a check. The server is unavailable meanwhile if it sends nothing at all for `limit`.
+    async fn check_while_answering(&self, limit: Duration) -> Result<(), String> {
         let mut check = pin!(self.check());
         loop {
             self.has_answered.store(false, Ordering::Relaxed);
-            if let Ok(checked) = timeout(patience, &mut check).await {
+            if let Ok(checked) = timeout(limit, &mut check).await {
                 return checked;
             }
             if !self.has_answered.load(Ordering::Relaxed) {
-                self.set_unavailable(&format_args!("no response within {patience:.0?}"));
+                self.set_unavailable(&format_args!("no response within {limit:.0?}"));
             }
         }
     }

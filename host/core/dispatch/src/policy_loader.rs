@@ -17,7 +17,7 @@ pub struct PolicyRef {
     pub epoch: PolicyEpoch,
     /// The configuration given at activation.
     pub config: Vec<u8>,
-    /// What happens to a request on which a balancer fails.
+    /// The handling of a request on which a balancer fails.
     pub on_error: OnError,
 }
 

@@ -33,13 +33,13 @@ pub struct Pick {
 /// An answer that names no endpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NoPick {
-    /// What the work is to do instead.
+    /// The work's next step.
     pub reason: NoPickReason,
     /// Whether the component failed on this request, or since the one before it.
     pub failed: bool,
 }
 
-/// Why a policy has named no endpoint.
+/// The reason for which a policy has named no endpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum NoPickReason {
     /// The table is empty, the router is parked, or the policy wants the work to wait.

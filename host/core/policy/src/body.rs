@@ -22,7 +22,7 @@ pub(crate) const SEGMENTS_MAX: usize = 8;
 const DEPTH_MAX: usize = 64;
 const VALUE_BYTES_MAX: usize = 1 << 10;
 
-/// What a policy is shown of a body. The default is that of a body that is not JSON.
+/// The parts of a body that a policy sees. The default is that of a body that is not JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BodyFields {
     /// The `body:` attributes that have a value.

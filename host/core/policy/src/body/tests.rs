@@ -1,4 +1,4 @@
-//! What a policy is shown of valid, ambiguous and invalid bodies.
+//! A policy's view of valid, ambiguous and invalid bodies.
 
 use serde_json::json;
 

@@ -16,7 +16,7 @@ use crate::rollout::{CALLS_TO_EVALUATE, Limits, ParsePlanError, WHOLE_PPM, parse
 #[schemars(!remote)]
 #[non_exhaustive]
 pub struct PolicyRules {
-    /// What happens to a request on which the balancer fails.
+    /// The handling of a request on which the balancer fails.
     pub on_error: OnError,
     /// A rollback threshold: the maximum share of calls that get 429 or that the version rejects,
     /// parts per million. Ignored if the previous version refuses as many.

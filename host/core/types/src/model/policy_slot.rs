@@ -51,7 +51,7 @@ impl PolicyKind {
     }
 }
 
-/// What happens to a request on which a balancer fails.
+/// The handling of a request on which a balancer fails.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]

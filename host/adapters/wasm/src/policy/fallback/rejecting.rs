@@ -7,7 +7,7 @@ use quorate_types::routing::Rejection;
 use super::GuardedBalancer;
 use crate::policy::balancer::ComponentBalancer;
 
-/// The shortest life of an instance, which bounds the time that bad requests make the event loop
+/// The shortest lifetime of an instance, which bounds the time that bad requests make the event loop
 /// spend on restarts.
 const RESTART_INTERVAL_MS: u64 = 5;
 /// The same for an instance that has failed before its first pick, and so is likely to fail again.

@@ -9,7 +9,7 @@ export function choose({ key }, endpoints) {
   return endpoints[sessions.get(key).first % endpoints.length];
 }
 
-// With this function, `plugin check` shows whether the fuel for an observation leaves room for one.
+// With this function, `plugin check` shows whether the fuel for an observation is enough for one.
 const outcomes = new Map();
 
 export function observe(endpoint, { outcome }) {
