@@ -1,4 +1,4 @@
-import { createHash } from "node:crypto";
+import { webcrypto } from "node:crypto";
 
 import { looseTimeLimit, timeLimit } from "./checks.js";
 import { resolve } from "./config.js";
@@ -479,8 +479,10 @@ export class Client {
   async #getBlob(sha256: string, more?: Partial<Request>): Promise<Uint8Array> {
     const path = `/v1/blobs/${segment(sha256)}`;
     const limits = { waitMs: BLOB_WAIT_MS, stallMs: BLOB_STALL_MS };
-    return this.http.bytes({ method: "GET", path, ...limits, ...more }, (data) => {
-      if (sha256.toLowerCase().endsWith(createHash("sha256").update(data).digest("hex"))) return;
+    return this.http.bytes({ method: "GET", path, ...limits, ...more }, async (data) => {
+      // Unlike `createHash`, this is native code in a node's sandbox too.
+      const digest = Buffer.from(await webcrypto.subtle.digest("SHA-256", data));
+      if (sha256.toLowerCase().endsWith(digest.toString("hex"))) return;
       throw new UnavailableError(`blob ${sha256} arrived corrupt; fetch it again`, "unavailable");
     });
   }

@@ -49,8 +49,8 @@ export class Merger<I extends Item, T> {
   constructor(
     private readonly timeoutMs: number,
     private readonly sendBatch: (items: I[], more: Partial<Request>) => Promise<Outcome<T>[]>,
-    /** With `gathers`, the first item of a burst waits for the others. */
-    private readonly options: { gathers?: boolean } = {},
+    /** With `gathers`, the first item of a burst waits for the others. `isOff` sends each alone. */
+    private readonly options: { gathers?: boolean; isOff?: boolean } = {},
   ) {}
 
   /** `sendSingle` runs in the caller's async context, and so keeps the caller's trace. */
@@ -61,6 +61,7 @@ export class Merger<I extends Item, T> {
     limitMs = this.timeoutMs,
   ): Promise<T> {
     signal?.throwIfAborted();
+    if (this.options.isOff) return sendSingle({ signal });
     if (!this.#inFlight && this.options.gathers) setTimeout(this.#occupy(), GATHER_MS);
     if (!this.#inFlight) return sendSingle({ signal }).finally(this.#occupy());
 

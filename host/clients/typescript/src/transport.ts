@@ -187,11 +187,11 @@ export class Transport {
   }
 
   /** Sends a request whose response is raw bytes. `verify` may throw a transient error. */
-  bytes(request: Request, verify?: (data: Buffer) => void): Promise<Buffer> {
+  bytes(request: Request, verify?: (data: Buffer) => Promise<void>): Promise<Buffer> {
     return this.#send(request, async (trip, response) => {
       await expectType(trip, response, OCTET_STREAM);
       const data = await trip.body();
-      verify?.(data);
+      await verify?.(data);
       return data;
     });
   }

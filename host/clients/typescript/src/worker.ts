@@ -13,6 +13,7 @@ import type { EmittingJob, SessionJob } from "./session/api.js";
 import { turnHandler } from "./session/message.js";
 import { uniqueId } from "./unique.js";
 import type { Registered } from "./worker/handlers.js";
+import { hosting } from "./worker/hosting.js";
 import { MetricsSource } from "./worker/metrics.js";
 import { checkReplay } from "./worker/replay-check.js";
 import { Runner } from "./worker/runner.js";
@@ -139,6 +140,11 @@ export class Worker {
       throw new QuorateError("the worker has no handler; add one with `task`", "invalid");
     }
     if (this.#runner) throw new QuorateError("the worker is already running", "invalid");
+    if (hosting.serve) {
+      const definition = { handlers: this.#handlers, options: this.#options, profile: this.#profile };
+      return hosting.serve(definition);
+    }
+
     const client = new Client(this.#options);
     const runner = new Runner(
       client,

@@ -68,7 +68,10 @@ def promise() -> Future[Any]:
     return future
 
 
-def start_thread(target: Callable[[], object]) -> None:
+def start_thread(
+    target: Callable[[], object], is_aborted: Callable[[], bool] | None = None
+) -> None:
+    """A step's thread has `is_aborted`. The sandbox replaces this function, and ends such a thread."""
     # Unlike an executor's thread, a daemon thread lets the process exit after the drain timeout.
     threading.Thread(target=contextvars.copy_context().run, args=(target,), daemon=True).start()
 

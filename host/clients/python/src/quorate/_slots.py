@@ -30,6 +30,8 @@ class Slots:
         self._claims = 0
         # The node counts the slots of these jobs as free.
         self.stuck: dict[Execution, str] = {}
+        # Ends the warning about a stuck handler.
+        self.advice = "check `job.cancelled` in the handler, or use `process=True`"
 
     @property
     def limit(self) -> int | None:
@@ -81,10 +83,10 @@ class Slots:
                 await asyncio.wait(ended, timeout=_WARN_AFTER - _STUCK_AFTER)
                 if not execution.ended.done():
                     log.warning(
-                        "%s %s was cancelled, but its handler has not stopped and keeps its slot;"
-                        " check `job.cancelled` in the handler, or use `process=True`",
+                        "%s %s was cancelled, but its handler has not stopped and keeps its slot; %s",
                         self._kind,
                         id,
+                        self.advice,
                     )
                 await asyncio.wait(ended)
             finally:

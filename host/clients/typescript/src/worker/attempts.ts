@@ -45,7 +45,7 @@ export class Attempts {
   constructor(
     private readonly link: Link,
     private readonly handlers: Handlers,
-    private readonly drain: Drain,
+    private readonly drain: Pick<Drain, "handsOver">,
     concurrency: number,
     private readonly version: string | undefined,
   ) {
@@ -64,7 +64,7 @@ export class Attempts {
       return defer(NO_SLOT);
     }
     const ended = new LazyAbort();
-    const firstRenewal = this.#scheduleRenewals(grant, job, ended);
+    const firstRenewal = this.link.isSandboxed ? undefined : this.#scheduleRenewals(grant, job, ended);
     try {
       let verb = "complete";
       let body: Report;

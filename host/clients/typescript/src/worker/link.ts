@@ -19,9 +19,11 @@ export class Link implements Log {
     readonly stalls: Stalls,
     private readonly logger: { warn(message: string): void },
     agent: () => Agent | undefined = () => undefined,
+    /** A sandbox has one attempt, whose lease its node renews. It may use only that task's routes. */
+    readonly isSandboxed = false,
   ) {
-    this.reports = new Reports(client.http, agent);
-    this.live = new LiveReports(client.http);
+    this.reports = new Reports(client.http, agent, !isSandboxed);
+    this.live = new LiveReports(client.http, !isSandboxed);
     this.engine = new Engine(new HttpHost(client, this.reports, this.live), this);
   }
 

@@ -37,10 +37,13 @@ export class LiveReports {
   readonly #streams: Merger<LiveItem, unknown>;
   readonly #batches = new Feature();
 
-  constructor(private readonly http: Transport) {
+  constructor(
+    private readonly http: Transport,
+    merges = true,
+  ) {
     const sendBatch = (items: LiveItem[], more: Partial<Request>) => this.#sendBatch(items, more);
-    this.#renewals = new Merger(http.timeoutMs, sendBatch, { gathers: true });
-    this.#streams = new Merger(http.timeoutMs, sendBatch, { gathers: true });
+    this.#renewals = new Merger(http.timeoutMs, sendBatch, { gathers: true, isOff: !merges });
+    this.#streams = new Merger(http.timeoutMs, sendBatch, { gathers: true, isOff: !merges });
   }
 
   /** The response is JSON if `settings` has a `shape`, and empty otherwise. */

@@ -42,8 +42,10 @@ export class Reports {
   constructor(
     private readonly http: Transport,
     private readonly agent: () => Agent | undefined,
+    merges = true,
   ) {
-    this.#merger = new Merger(http.timeoutMs, (items, more) => this.#sendBatch(items, more));
+    const sendBatch = (items: ReportItem[], more: Partial<Request>) => this.#sendBatch(items, more);
+    this.#merger = new Merger(http.timeoutMs, sendBatch, { isOff: !merges });
   }
 
   async send(task: string, report: Report, signal: AbortSignal, effects?: Effects): Promise<void> {

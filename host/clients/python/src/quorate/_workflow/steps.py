@@ -150,7 +150,10 @@ class Steps:
             waiter.to_run = operation
             waiter.wake()
         else:
-            _loops.start_thread(lambda: context.run(dual.perform, self._execute(operation, step)))
+            _loops.start_thread(
+                lambda: context.run(dual.perform, self._execute(operation, step)),
+                lambda: step.is_aborted,
+            )
 
     def abort_interruptible(self) -> None:
         """Ends the interruptible steps at once, and keeps the events of their current tries."""
@@ -410,7 +413,7 @@ async def _call(plan: StepPlan, step: _Running) -> object:
         value = plan.function(*plan.args)
     else:
         step.is_on_thread = True
-        value = await _on_thread(lambda: plan.function(*plan.args), plan)
+        value = await _on_thread(lambda: plan.function(*plan.args), plan, step)
     if not inspect.isawaitable(value):
         return value
 
@@ -429,7 +432,8 @@ async def _on_own_loop(work: Awaitable[object], step: _Running) -> object:
     return await work
 
 
-async def _on_thread(function: Callable[[], object], plan: StepPlan) -> object:
+async def _on_thread(function: Callable[[], object], plan: StepPlan, step: _Running) -> object:
+    """The sandbox, whose threads run one after another, replaces this function."""
     ended: futures.Future[Any] = _loops.promise()
 
     def target() -> None:
@@ -438,7 +442,7 @@ async def _on_thread(function: Callable[[], object], plan: StepPlan) -> object:
         except BaseException as error:  # noqa: BLE001 - the caller raises it
             ended.set_result((None, error))
 
-    _loops.start_thread(target)
+    _loops.start_thread(target, lambda: step.is_aborted)
     if plan.timeout is None:
         await dual.result(ended)
     else:
