@@ -1,0 +1,168 @@
+"""Moves the standard library's threads, pools and blocking waits onto the scheduler."""
+
+import _threading_local
+import asyncio
+import math
+import queue
+import sys
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any
+
+from quorate_runtime import event_loop
+
+from .locks import Lock
+from .loops import Loop, SharedLoop, Waiter
+from .scheduler import Awaited, Role, ThreadState, Unwound, Wait, deadline_in, scheduler
+
+# The private parts of these modules have no types.
+_threading: Any = threading
+_queue: Any = queue
+
+
+def install() -> None:
+    main_thread = threading.main_thread()
+    _threading.get_ident = lambda: scheduler.current.ident
+    _threading._active.clear()
+    _register(main_thread, scheduler.main_thread)
+    _register(threading.Thread(name="quorate", daemon=True), scheduler.network_thread)
+
+    _threading.Lock = _threading._allocate_lock = Lock
+    _threading.RLock = _threading._PyRLock
+    _threading.local = _threading_local.local
+    _queue.SimpleQueue = _queue._PySimpleQueue
+    _replace(threading.Thread, start=start, join=_join, is_alive=_is_alive)
+    _replace(ThreadPoolExecutor, submit=_submit, shutdown=_shutdown)
+
+    _replace(time, sleep=_sleep)
+    # The blocking HTTP clients wait in this function.
+    _replace(event_loop, poll=_await_response)
+    _replace(SharedLoop, run_in_executor=_run_in_executor)
+    _replace(ThreadLoop, run_in_executor=_run_in_executor)
+    _replace(asyncio.events._get_event_loop_policy(), _loop_factory=ThreadLoop)  # type: ignore[attr-defined]
+
+
+def _replace(owner: object, **attributes: object) -> None:
+    for name, value in attributes.items():
+        setattr(owner, name, value)
+
+
+def _register(thread: Any, state: ThreadState) -> None:
+    thread._ident = state.ident
+    thread._started.set()
+    _threading._active[state.ident] = thread
+
+
+def start(
+    thread: threading.Thread,
+    role: Role = Role.THREAD,
+    is_left_behind: Callable[[], bool] = lambda: False,
+) -> None:
+    if thread.ident is not None:
+        raise RuntimeError("threads can only be started once")
+
+    def run() -> None:
+        try:
+            thread.run()
+        except (Unwound, SystemExit):
+            pass
+        except BaseException:  # noqa: BLE001 - as on a real thread
+            threading.excepthook(threading.ExceptHookArgs((*sys.exc_info(), thread)))
+        finally:
+            del _threading._active[state.ident]
+
+    state = ThreadState(role, run, is_left_behind)
+    _register(thread, state)
+    scheduler.start(state)
+
+
+def drop_unstarted() -> list[str]:
+    """Forgets the threads that nothing has waited for, and returns the names of the program's.
+
+    A pool's items stay queued, because their futures may still be wanted.
+    """
+    dropped = scheduler.drop_queued(Role.HANDLER, Role.STEP, Role.THREAD)
+    names = {state: _threading._active.pop(state.ident).name for state in dropped}
+    return [name for state, name in names.items() if state.role is Role.THREAD]
+
+
+def _is_alive(thread: threading.Thread) -> bool:
+    return thread.ident in _threading._active
+
+
+def _join(thread: threading.Thread, timeout: float | None = None) -> None:
+    if thread.ident is None:
+        raise RuntimeError("cannot join thread before it is started")
+    if thread is threading.current_thread():
+        raise RuntimeError("cannot join current thread")
+    scheduler.wait(Wait(Awaited.LOCK, lambda: not _is_alive(thread), deadline_in(timeout)))
+
+
+def _submit(
+    pool: Any, function: Callable[..., object], /, *args: Any, **options: Any
+) -> Future[Any]:
+    """Gives each item a thread, because a pool's idle thread would bury the others for ever."""
+    if pool._shutdown:
+        raise RuntimeError("cannot schedule new futures after shutdown")
+    future: Future[Any] = Future()
+
+    def run() -> None:
+        if not future.set_running_or_notify_cancel():
+            return
+        try:
+            # This calls the pool's initializer, which may fill thread-local variables.
+            pool._create_worker_context().initialize()
+            result = function(*args, **options)
+        except BaseException as error:  # noqa: BLE001 - the future raises it
+            future.set_exception(error)
+        else:
+            future.set_result(result)
+
+    unfinished = vars(pool).setdefault("_unfinished", set())
+    unfinished.add(future)
+    future.add_done_callback(unfinished.discard)
+    start(threading.Thread(target=run, name=pool._thread_name_prefix), Role.POOL_ITEM)
+    return future
+
+
+def _shutdown(pool: Any, wait: bool = True, *, cancel_futures: bool = False) -> None:
+    pool._shutdown = True
+    unfinished = vars(pool).get("_unfinished", ())
+    for future in list(unfinished) if cancel_futures else ():
+        future.cancel()
+    if wait:
+        scheduler.wait(Wait(Awaited.LOCK, lambda: not unfinished))
+
+
+def _run_in_executor(
+    loop: Any, executor: Any, function: Callable[..., object], *args: object
+) -> asyncio.Future[Any]:
+    # The default executor is not kept, so `asyncio.run` has none to shut down on a further thread.
+    pool = executor or loop._default_executor or ThreadPoolExecutor(1, "asyncio")
+    return asyncio.wrap_future(pool.submit(function, *args), loop=loop)
+
+
+def _sleep(seconds: float) -> None:
+    if seconds < 0 or math.isnan(seconds):
+        raise ValueError("sleep length must be non-negative")
+    scheduler.wait(Wait(Awaited.TIME, deadline=deadline_in(seconds)))
+
+
+def _await_response(resources: list[Any], timeout: float | None) -> list[int]:
+    [resource] = resources
+    wait = Wait(Awaited.RESPONSE, deadline=deadline_in(timeout), resource=resource)
+    return [0] if scheduler.wait(wait) else []
+
+
+class ThreadLoop(Loop):
+    """The loop of an `asyncio.run` in a thread."""
+
+    def select(self, timeout: float | None) -> list[Waiter]:
+        if timeout == 0:
+            scheduler.breathe(self)
+        else:
+            wait = Wait(Awaited.LOCK, lambda: self.has_ready, deadline_in(timeout), loop=self)
+            scheduler.wait(wait)
+        return []
