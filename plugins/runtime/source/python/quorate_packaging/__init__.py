@@ -1,0 +1,1 @@
+"""Checks a worker with the user's own Python, before anything is uploaded."""
