@@ -1,0 +1,20 @@
+// What the library imports from the modules that the sandbox lacks. A worker cannot import them.
+
+function noFiles() {
+  throw new Error("a hosted worker has no files");
+}
+
+// node:fs and node:path, for the CLI's context file and for credentials in files.
+export const existsSync = () => false;
+export const join = (...parts) => parts.join("/");
+export { noFiles as parse, noFiles as readFileSync, noFiles as resolve, noFiles as statSync };
+
+// node:os
+export const homedir = () => "/";
+export const hostname = () => "sandbox";
+
+// node:module, for the optional OpenTelemetry.
+export { noFiles as createRequire };
+
+// node:stream, to recognise a handler that returns a stream.
+export class Readable {}

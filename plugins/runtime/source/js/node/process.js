@@ -1,0 +1,2 @@
+export default globalThis.process;
+export const { env, exit, nextTick, stderr, stdout } = globalThis.process;
