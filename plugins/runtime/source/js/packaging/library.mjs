@@ -1,0 +1,32 @@
+// Loads the interpreter's copy of the client library into this process, without a network.
+
+import { createRequire } from "node:module";
+import path from "node:path";
+
+import { INTERPRETER } from "./places.mjs";
+
+export function offline() {
+  const advice = "move the request into a handler";
+  throw new Error(`a deploy runs the code up to run() without a network; ${advice}`);
+}
+
+const NO_HTTP = { Agent: class { destroy() {} }, request: offline };
+
+/** Returns the package's exports as `quorate`, and the library's `hosting`. */
+export async function loadLibrary(esbuild) {
+  const { outputFiles } = await esbuild.build({
+    stdin: {
+      contents: 'export * as quorate from "./index.ts"; export { hosting } from "./worker/hosting.ts";',
+      resolveDir: path.join(INTERPRETER, "library"),
+    },
+    bundle: true,
+    platform: "node",
+    define: { "import.meta.url": '""' },
+    write: false,
+  });
+
+  const require = createRequire(import.meta.url);
+  const module = {};
+  new Function("module", "require", outputFiles[0].text)(module, (name) => (/^node:https?$/.test(name) ? NO_HTTP : require(name)));
+  return module.exports;
+}
