@@ -11,11 +11,13 @@
 
 #![forbid(unsafe_code)]
 
+mod local;
 mod routes;
 mod serve;
 mod server;
 mod ui;
 
+pub use local::local;
 pub use serve::{ServeError, Startup, Tls, TlsError, serve, serve_starting};
 pub use server::audit::{AUDIT_TARGET, INTENT_TARGET};
 pub use server::options::{ApiOptions, Secret};

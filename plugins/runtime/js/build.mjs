@@ -6,6 +6,8 @@ import fs from "node:fs";
 import { createRequire, SourceMap } from "node:module";
 import path from "node:path";
 
+import { withUnsignedIntegers } from "./unsigned.mjs";
+
 const [world, exported, output, engine] = process.argv.slice(2);
 const nodePaths = process.env.NODE_PATH.split(path.delimiter);
 const read = (file) => fs.readFileSync(file, "utf8");
@@ -20,7 +22,13 @@ const wit = witFiles.map((name) => read(`wit/${name}`)).join("\n").replace(/\/\/
 function writeWit() {
   fs.rmSync("target/wit", { recursive: true, force: true });
   fs.cpSync("wit", "target/wit", { recursive: true, dereference: true });
-  const both = `world with-wasi { include ${world}; include system; }\n`;
+
+  const worlds = [world, "system"];
+  if (engine === "starlingmonkey") {
+    fs.cpSync("target/runtime/starlingmonkey/http.wit", "target/wit/deps/runtime/http.wit");
+    worlds.push("quorate:runtime/http");
+  }
+  const both = `world with-wasi { ${worlds.map((name) => `include ${name};`).join(" ")} }\n`;
   fs.writeFileSync("target/wit/with-wasi.wit", both + read("target/runtime/wasi.wit"));
 }
 
@@ -84,7 +92,7 @@ async function bundle(entry, options) {
     outfile: "target/bundle.js",
     sourcemap: "external",
     // esbuild would otherwise replace NODE_ENV with a constant.
-    define: { global: "globalThis", "process.env.NODE_ENV": "globalThis.process.env.NODE_ENV" },
+    define: { global: "globalThis", "process.env.NODE_ENV": "globalThis.process.env.NODE_ENV", ...options.define },
     // Reserves the first line for the source table.
     banner: { js: "//" },
   });
@@ -94,7 +102,8 @@ async function bundle(entry, options) {
 
 // event-loop.js explains why `async` is compiled away. esbuild cannot do that to a top-level `await`.
 async function bundleForQuickJs() {
-  const own = await esbuild({ entryPoints: ["working.js"] });
+  // As an import, this also finds working.ts.
+  const own = await esbuild({ stdin: { contents: 'export * from "./working.js";', resolveDir: "." } });
   const omitted = NEEDS_WEB.test(own.outputFiles[0].text) ? [] : ["./web.js"];
   // `fetch` must not make an agent need a grant that its world does not ask for.
   if (!/import\s+quorate:host\/http\b|include\s+quorate:/.test(wit)) omitted.push("quorate:host/http@0.1.0");
@@ -119,7 +128,37 @@ async function buildWithQuickJs() {
   fs.writeFileSync(jsPath, jsSource);
   const { componentize } = await import(path.join(tool("componentize-qjs"), "index.js"));
   const options = { witPath: "target/wit", world: "with-wasi", moduleRoot: ".", sync: true, optSize: true };
-  return componentize({ jsPath, jsSource, ...options });
+  const { component } = await componentize({ jsPath, jsSource, ...options });
+  return { component: withUnsignedIntegers(component) };
+}
+
+// Memory for the arguments of one call to the host. The host takes 64 KiB of a body at a time.
+const SCRATCH = `
+  const $SCRATCH_BYTES = 1 << 17;
+  let $scratch = 0, $used = 0;
+  function $scratchAlloc(old, oldSize, align, size) {
+    if ($used + size > $SCRATCH_BYTES) return $realloc(old, oldSize, align, size);
+    $scratch ||= $realloc(0, 0, 8, $SCRATCH_BYTES);
+    const start = $scratch + $used;
+    $used += (size + 7) & ~7;
+    return start;
+  }
+`;
+
+// The engine frees what the generated bindings allocate only when an export returns, so long work
+// would run out of memory by sending requests. The bindings also prepare a debug message for each call.
+function repairBindings(code) {
+  const importsAt = code.search(/^(function|class) import_/m);
+  const exportsAt = code.search(/^async function export_/m);
+  if (importsAt < 0 || exportsAt < importsAt) throw new Error("the generated bindings have an unknown layout");
+
+  const imports = code
+    .slice(importsAt, exportsAt)
+    .replaceAll("$realloc", () => "$scratchAlloc")
+    .replace(/^ *(ret = )?\$import_.*;$/gm, (call) => `${call} $used = 0;`);
+  const exports = code.slice(exportsAt).replace(/^async function export_.*\{$/gm, (head) => `${head} $scratch = $used = 0;`);
+
+  return (code.slice(0, importsAt) + SCRATCH + imports + exports).replace(/^ *_debugLog\([^;]*\);$/gm, "");
 }
 
 async function buildWithStarlingMonkey() {
@@ -128,10 +167,22 @@ async function buildWithStarlingMonkey() {
 
   // The engine has no Unicode tables for regular expressions. A package's `\p{…}` then fails only if it runs.
   const supported = { "regexp-unicode-property-escapes": false };
+  let options = { plugins: [defaultExports], supported };
+  // Only the interpreter of workers that are deployed from source has this file.
+  if (fs.existsSync("quorate-interpreter.mjs"))
+    options = (await import(path.resolve("quorate-interpreter.mjs"))).extend(options);
   const sourcePath = path.resolve("target/bundle.js");
-  fs.writeFileSync(sourcePath, await bundle("starlingmonkey/agent.js", { plugins: [defaultExports], supported }));
+  fs.writeFileSync(sourcePath, await bundle("starlingmonkey/agent.js", options));
 
-  const { componentize } = await import(path.join(tool("@bytecodealliance/componentize-js"), "src/componentize.js"));
+  const compiler = tool("@bytecodealliance/componentize-js");
+  const { splicer } = await import(path.join(compiler, "lib/spidermonkey-embedding-splicer.js"));
+  const { spliceBindings } = splicer;
+  splicer.spliceBindings = (...args) => {
+    const spliced = spliceBindings(...args);
+    return { ...spliced, jsBindings: repairBindings(spliced.jsBindings) };
+  };
+
+  const { componentize } = await import(path.join(compiler, "src/componentize.js"));
   const witPath = path.resolve("target/wit");
   return componentize({ sourcePath, witPath, worldName: "with-wasi", disableFeatures: ["fetch-event"] });
 }

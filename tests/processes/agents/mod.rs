@@ -14,6 +14,7 @@ pub(crate) mod programs;
 mod registry;
 pub(crate) mod secrets;
 mod sessions;
+mod source;
 mod streams;
 mod swarms;
 mod workflows;

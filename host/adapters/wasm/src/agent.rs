@@ -10,7 +10,7 @@
 //! 1. The types that a node sees: `work`, `message`, `actions`, `workflow`, `env`, `grants`,
 //!    `settings`.
 //! 2. The types that a guest sees: `resources`, `bindings`.
-//! 3. The parts of a store: `rate`, `redact`, `console`, `output`, `wasi`, `workflow_run`,
+//! 3. The parts of a store: `rate`, `redact`, `console`, `output`, `gateway`, `wasi`, `workflow_run`,
 //!    `events`, `session_state`, `effects`, and `state`, which holds them.
 //! 4. The host interfaces: `host_calls`, `http_calls`, `blobs`, `cluster_calls`, `action_calls`,
 //!    `workflow_writes`, `workflow_calls`, `session_calls`, `metric_calls`, `file_calls`,
@@ -28,6 +28,7 @@ mod effects;
 mod env;
 mod events;
 mod file_calls;
+mod gateway;
 mod grants;
 mod host;
 mod host_calls;

@@ -14,13 +14,14 @@ pub(crate) mod subprocess;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate_types::Digest;
 use quorate_types::limits::PREPARE_TIMEOUT;
+use rustix::time::{ClockId, clock_gettime};
 use wasmtime::Engine;
 
 use crate::compile::cache::{CompileCache, EngineKey};
@@ -192,7 +193,9 @@ impl Compiler {
         self.submit(digest, wasm, is_large, answer)?;
         let time_max = self.state.time_max;
         let in_subprocess = self.state.program.get().is_some();
-        match answered.recv_timeout(if in_subprocess { WAIT_MAX } else { time_max }) {
+        let answer =
+            if in_subprocess { answered.recv_timeout(WAIT_MAX) } else { wait(&answered, time_max) };
+        match answer {
             Ok(result) => result.map_err(AdmitError::from),
             // The thread replies to every waiter, so the only possible error is a timeout.
             Err(_timeout) if in_subprocess => {
@@ -246,6 +249,25 @@ impl Compiler {
             },
         )?;
         Ok(jobs.insert(sender).clone())
+    }
+}
+
+/// Waits for a compilation in this process. On a busy machine, it goes on waiting until the process
+/// has had `time_max` of CPU time.
+fn wait(
+    answered: &Receiver<CompileResult>,
+    time_max: Duration,
+) -> Result<CompileResult, RecvTimeoutError> {
+    let cpu_time =
+        || Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
+    let (began, cpu_limit) = (Instant::now(), cpu_time() + time_max);
+
+    loop {
+        let answer = answered.recv_timeout(cpu_limit.saturating_sub(cpu_time()));
+        let is_starved = cpu_time() < cpu_limit && began.elapsed() < WALL_TIME_MAX;
+        if !(matches!(answer, Err(RecvTimeoutError::Timeout)) && is_starved) {
+            return answer;
+        }
     }
 }
 

@@ -11,6 +11,6 @@ mod quota;
 mod store;
 
 pub use instance::AgentFiles;
-pub(crate) use instance::InstanceFiles;
+pub(crate) use instance::{InstanceFiles, SOURCE_PATH};
 pub(crate) use quota::{Growth, SharedQuota};
 pub use store::{FileError, FileStore, Unpacked};

@@ -31,6 +31,7 @@ mod limit_classes;
 pub mod limits;
 mod memory;
 mod policy;
+pub mod source;
 mod ticker;
 mod trap;
 

@@ -225,6 +225,9 @@ pub(crate) static ROUTES: &[Route] = &[
         .parses::<deployments::DeployBody>(),
     route!(Get "/v1/deployments/{name}", VIEWER, Namespace, deployments::one(),
         "get a deployment, its replicas, and why it waits").params(&[CONSISTENCY]),
+    route!(Post "/v1/deployments/{name}/check", OPERATOR, Namespace, deployments::check(),
+        "check the body of a deploy, and get the component's name; changes nothing")
+        .parses::<deployments::DeployBody>().effect(Effect::Read),
     route!(Post "/v1/deployments/{name}/scale", OPERATOR, Namespace, deployments::scale(body),
         "set the number of replicas: {replicas}, a number or \"every-node\""),
     route!(Delete "/v1/deployments/{name}", OPERATOR, Namespace, deployments::undeploy(),

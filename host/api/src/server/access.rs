@@ -62,7 +62,13 @@ pub(crate) enum Access {
     Jwt(Arc<(Digest, TokenInfo)>),
     /// The holder of a ticket for one session. The caller has no role.
     Ticket(Arc<TicketClaims>),
+    /// A worker that this node hosts.
+    Hosted(Arc<TokenInfo>),
 }
+
+/// The extension of a request that a hosted worker has made. No request from a socket has one.
+#[derive(Clone, Debug)]
+pub(crate) struct HostedCaller(pub(crate) Arc<TokenInfo>);
 
 pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
     let header = headers.get(AUTHORIZATION)?.as_bytes();
@@ -197,7 +203,7 @@ impl Access {
         match self {
             Self::Token(_) | Self::Backup(_) | Self::CallOnly(..) => true,
             Self::Ticket(claims) => matches!(claims.issuer, TicketIssuer::Token(_)),
-            Self::Anonymous | Self::Admin(_) | Self::Jwt(_) => false,
+            Self::Anonymous | Self::Admin(_) | Self::Jwt(_) | Self::Hosted(_) => false,
         }
     }
 
@@ -211,9 +217,11 @@ impl Access {
             Self::Admin(hash) => Ok(TicketIssuer::Admin(Secret::alias(hash))),
             Self::Token(token) => Ok(TicketIssuer::Token(token.0)),
             Self::Jwt(token) => Ok(TicketIssuer::Jwt(token.0)),
-            Self::Anonymous | Self::Backup(_) | Self::CallOnly(..) | Self::Ticket(_) => {
-                Err(denied("a ticket needs a token with a role"))
-            }
+            Self::Anonymous
+            | Self::Backup(_)
+            | Self::CallOnly(..)
+            | Self::Ticket(_)
+            | Self::Hosted(_) => Err(denied("a ticket needs a token with a role")),
         }
     }
 
@@ -223,6 +231,7 @@ impl Access {
             | Self::Backup(token)
             | Self::CallOnly(token, _)
             | Self::Jwt(token) => Some(&token.1),
+            Self::Hosted(token) => Some(token),
             Self::Anonymous | Self::Admin(_) | Self::Ticket(_) => None,
         }
     }
@@ -265,6 +274,7 @@ impl Access {
             Self::Ticket(_) => return Err(ticket::refuses(what)),
             Self::Admin(_) => Role::Admin,
             Self::Token(token) | Self::Jwt(token) => token.1.role,
+            Self::Hosted(token) => token.role,
         };
         // Each role includes those before it.
         if role >= needed {
@@ -362,7 +372,7 @@ impl Access {
             Self::Admin(hash) if !api.options.token.accepts(hash) => {
                 return Err(unauthorized(REPLACED));
             }
-            Self::Anonymous | Self::Admin(_) => return Ok(()),
+            Self::Anonymous | Self::Admin(_) | Self::Hosted(_) => return Ok(()),
             Self::Ticket(claims) => return ticket::check_valid(api, claims),
             Self::Jwt(token) => return jwt::check_valid(api, &token.0, &token.1),
             Self::Token(token) | Self::Backup(token) | Self::CallOnly(token, _) => token,

@@ -3,6 +3,7 @@
 
 use std::io::Write as _;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Instant;
 
 use axum::extract::{MatchedPath, Request, State};
@@ -19,7 +20,7 @@ use quorate_types::service::NodePhase;
 use quorate_types::ticket::TICKET_PREFIX;
 use tracing::Instrument as _;
 
-use crate::server::access::{Access, bearer, bearer_or_api_key, ticket};
+use crate::server::access::{Access, HostedCaller, bearer, bearer_or_api_key, ticket};
 use crate::server::audit::AuditLine;
 use crate::server::connection::{Slot, run_within_budget};
 use crate::server::cors::AllowedOrigin;
@@ -83,7 +84,10 @@ pub(crate) async fn around<F: Future<Output = Response> + Send>(
         let audit = row.and_then(|row| AuditLine::attach(api, row, trace, &mut request));
 
         let origin = AllowedOrigin::of(api, row, request.headers());
-        let admitted = admit(api, row, origin.as_ref(), request.headers(), request.uri()).await;
+        let admitted = match request.extensions().get::<HostedCaller>() {
+            Some(HostedCaller(token)) => Ok(Access::Hosted(Arc::clone(token))),
+            None => admit(api, row, origin.as_ref(), request.headers(), request.uri()).await,
+        };
         let response = match admitted {
             Ok(access) => {
                 if let Some(audit) = &audit {

@@ -176,6 +176,12 @@ fn lease_bodies(leases: Vec<LeasedTask>, shape: Shape, api: &Api) -> Vec<LeaseBo
     leases.into_iter().map(body).collect()
 }
 
+/// Encodes one lease, with all of its fields.
+pub(crate) fn lease_json(lease: LeasedTask, api: &Api) -> Vec<u8> {
+    let body = lease_bodies(vec![lease], Shape::Current, api).pop();
+    serde_json::to_vec(&body).unwrap_or_default()
+}
+
 /// The answer to a poll; empty if the wait timed out.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Leases")]

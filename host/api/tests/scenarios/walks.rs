@@ -56,6 +56,7 @@ const SAMPLES: &[(&str, &str, &str)] = &[
     ("POST /v1/agents/{id}/leases", "", r#"{"incarnation": 1}"#),
     ("POST /v1/agents/{id}/exchange", "", r#"{"incarnation": 1}"#),
     ("PUT /v1/deployments/{name}", "", r#"{"digest": "{sha256}", "replicas": 2}"#),
+    ("POST /v1/deployments/{name}/check", "", r#"{"digest": "{sha256}"}"#),
     ("POST /v1/deployments/{name}/scale", "", r#"{"replicas": 3}"#),
     ("PUT /v1/secrets/{name}", "", "value"),
     ("POST /v1/swarms/{name}/join", "", r#"{"agent": "a1"}"#),

@@ -20,6 +20,7 @@ Examples:
   quorate agent deploy ./chat.wasm --env MODEL=small --secret API_KEY
   quorate agent deploy ./tool.wasm --arg --format=json --mount ./assets:/data --memory 256MiB
   quorate agent deploy ./site.wasm --passthrough --label tier=cheap
+  quorate agent deploy worker.py --watch
   quorate agent deploy ./fetch.wasm --grant log --grant http --http example.org")]
     Deploy(Box<DeployArgs>),
     /// Change a deployment's number of replicas. Surplus replicas finish their work first.
@@ -69,7 +70,7 @@ fn replicas() -> clap::builder::RangedI64ValueParser<u32> {
 
 #[derive(Debug, Args)]
 pub(crate) struct DeployArgs {
-    /// Component file, WASI program, a plugin stored in the cluster, or a built-in agent.
+    /// Worker's source file in Python or TypeScript, component file, WASI program, a plugin stored in the cluster, or a built-in agent.
     #[arg(value_name = "FILE|NAME@VERSION", value_parser = value::path_or_name)]
     pub(crate) component: PathOrName,
     /// Deployment name. Defaults to the name that the component declares, or a program's file name.
@@ -85,13 +86,14 @@ pub(crate) struct DeployArgs {
     /// several.
     #[arg(long, value_name = "LABEL=VALUE", value_parser = Label::of_node)]
     pub(crate) on: Vec<Label>,
-    /// Calls and tasks that each replica runs at once.
-    #[arg(long, alias = "slots", value_name = "N", default_value_t = 1)]
+    /// Calls and tasks that each replica runs at once. Defaults to 1, or to the worker's own option.
+    #[arg(long, alias = "slots", value_name = "N")]
     #[arg(value_parser = value_parser!(u32).range(1..))]
-    pub(crate) concurrency: u32,
-    /// Each replica's share of work under weighted policies.
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    pub(crate) weight: u32,
+    pub(crate) concurrency: Option<u32>,
+    /// Each replica's share of work under weighted policies. Defaults to 1, or to the worker's own
+    /// option.
+    #[arg(long, value_name = "N")]
+    pub(crate) weight: Option<u32>,
     /// Label of the replicas, which balancing policies see. Repeatable: the values of one name are
     /// joined with commas.
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = Label::of_agent)]
@@ -132,6 +134,9 @@ pub(crate) struct DeployArgs {
     /// Make each replica a standby for the agent with this name.
     #[arg(long, value_name = "NAME")]
     pub(crate) standby_for: Option<Name>,
+    /// Keep running, and deploy a worker's source again whenever one of its files is saved.
+    #[arg(long)]
+    pub(crate) watch: bool,
     /// Return once the change is committed, without waiting for the replicas.
     #[arg(long)]
     pub(crate) no_wait: bool,

@@ -31,7 +31,11 @@ Examples:
   quorate plugin new my-agent --world agent --lang python")]
     New(NewArgs),
     /// Build a plugin's component. The first build downloads the language's tools.
-    #[command(after_help = "Example:\n  quorate plugin build my-plugin")]
+    ///
+    /// Given a worker's source file instead of a directory, writes its component beside it.
+    #[command(
+        after_help = "Examples:\n  quorate plugin build my-plugin\n  quorate plugin build worker.py"
+    )]
     Build(DirArgs),
     /// Run a plugin's unit tests.
     #[command(after_help = "Example:\n  quorate plugin test my-plugin")]

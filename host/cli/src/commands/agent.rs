@@ -4,6 +4,7 @@ pub(super) mod deploy;
 pub(super) mod instance;
 mod logs;
 mod proxy;
+mod source;
 
 use std::time::Duration;
 

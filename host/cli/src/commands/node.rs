@@ -279,6 +279,8 @@ async fn serve(
             return Ok(());
         }
     };
+    let local_api = server.local(node.service())?;
+    node.attach_api(&local_api);
     let is_interactive = dir.is_some() && logging::is_interactive(output);
     let is_new = dir.as_ref().is_some_and(|dir| !dir.has_started());
     match &dir {
@@ -329,6 +331,7 @@ async fn serve(
 
         let leaves = leaves && is_planned;
         let left = if leaves { leave::leave(&node, &config, &startup).await } else { Ok(()) };
+        drop(local_api);
         (closed.and(left), node.stop().await)
     };
     let last_failure = tokio::select! {

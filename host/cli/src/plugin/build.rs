@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use quorate_node::{WitWorld, componentize};
 
+pub(super) use self::js::{STARLINGMONKEY_RUNTIME, install_packages as install_npm_packages};
+pub(super) use self::python::install_packages as install_python_packages;
 use super::project::{Lang, Project, World};
 use super::templates;
 use super::tools::{program, run};
@@ -48,9 +50,7 @@ impl World {
 pub(crate) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
     let _progress = Progress::spinner(&format!("building {}", project.name));
     let component = project.component();
-    for (file, text) in templates::runtime(project.lang) {
-        write(&dir.join("target/runtime").join(file), text)?;
-    }
+    write_runtime(dir, project.lang)?;
     match project.lang {
         Lang::Rust => {
             run(program("rustup").args(["target", "add", RUST_TARGET]).current_dir(dir))?;
@@ -60,12 +60,28 @@ pub(crate) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
             let built = format!("{RUST_TARGET}/release/{}.wasm", project.name.replace('-', "_"));
             write(&dir.join(&component), read(&dir.join("target").join(built))?)?;
         }
-        Lang::Js => js::build(dir, project)?,
-        Lang::Python => python::build(dir, project)?,
+        Lang::Js | Lang::Ts => js::build(dir, project)?,
+        Lang::Python => python::build(dir, project, imports_http)?,
         Lang::C => c::build(dir, project)?,
         Lang::Go => go::build(dir, project)?,
     }
     Ok(dir.strip_prefix(".").unwrap_or(dir).join(component))
+}
+
+/// Builds the interpreter for workers from source, which reaches its node through `wasi:http`.
+pub(super) fn build_interpreter(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
+    let _progress = Progress::spinner("building the interpreter");
+    if project.lang == Lang::Python {
+        python::build(dir, project, |_world| true)?;
+    } else {
+        js::build(dir, project)?;
+    }
+    Ok(dir.join(project.component()))
+}
+
+pub(super) fn write_runtime(dir: &Path, lang: Lang) -> anyhow::Result<()> {
+    let mut files = templates::runtime(lang).iter();
+    files.try_for_each(|(file, text)| write(&dir.join("target/runtime").join(file), text))
 }
 
 /// Runs the plugin's own tests, with its language's usual tool.
@@ -73,6 +89,10 @@ pub(crate) fn test(dir: &Path, project: &Project) -> anyhow::Result<()> {
     match project.lang {
         Lang::Rust => run(program("cargo").arg("test").current_dir(dir)),
         Lang::Js => js::test(dir),
+        Lang::Ts => {
+            js::install_packages(dir)?;
+            run(program("npm").arg("test").current_dir(dir))
+        }
         Lang::Python => python::test(dir),
         Lang::C => c::test(dir, project),
         Lang::Go => run(program("go").args(["test", "./..."]).current_dir(dir)),
@@ -118,7 +138,7 @@ fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
 }
 
 /// Writes a file, and creates its directory if necessary.
-fn write(file: &Path, contents: impl AsRef<[u8]>) -> anyhow::Result<()> {
+pub(super) fn write(file: &Path, contents: impl AsRef<[u8]>) -> anyhow::Result<()> {
     file.parent()
         .map_or(Ok(()), fs::create_dir_all)
         .and_then(|()| fs::write(file, contents))

@@ -2,6 +2,7 @@
 
 pub(crate) mod build;
 pub(crate) mod project;
+pub(crate) mod source;
 mod templates;
 mod tools;
 
@@ -51,8 +52,11 @@ pub(crate) fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
 }
 
 /// Like [`read`], for a component that the cluster must store as a blob. A larger one is refused
-/// before it fills the memory.
+/// before it fills the memory. A worker's source file is built first.
 pub(crate) fn read_for_upload(file: &Path) -> anyhow::Result<Vec<u8>> {
+    if source::is_source(file) {
+        return Ok(source::Worker::new(file, None).build()?.component);
+    }
     if file.exists() && !file.is_dir() { crate::input::bytes(file) } else { read(file) }
 }
 

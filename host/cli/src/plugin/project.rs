@@ -47,6 +47,8 @@ pub(crate) enum Lang {
     Rust,
     /// JavaScript.
     Js,
+    /// TypeScript, for an agent.
+    Ts,
     /// Python.
     Python,
     /// C.
@@ -106,6 +108,12 @@ impl Project {
 
     /// Creates `dir` with a small working plugin, and returns the files written.
     pub(crate) fn create(&self, dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+        let sources = templates::files(self.lang, self.world);
+        if sources.is_empty() {
+            let message = "only an agent can be written in TypeScript".to_owned();
+            return Err(fatal(Exit::Usage, message, "pass `--world agent`, or `--lang js`"));
+        }
+
         fs::create_dir(dir).map_err(|error| {
             if error.kind() == ErrorKind::AlreadyExists {
                 let message = format!("{} already exists", dir.display());
@@ -115,10 +123,9 @@ impl Project {
         })?;
         let own = toml::to_string(self).context("cannot serialize the manifest")?;
         let mut files = vec![(FILE, own), (".gitignore", templates::GITIGNORE.to_owned())];
-        let sources = templates::files(self.lang, self.world);
         files.extend(sources.iter().map(|(path, text)| (*path, text.replace(NAME, &self.name))));
         files.extend(templates::wit(self.world).iter().map(|(path, text)| (*path, (*text).into())));
-        if (self.lang, self.world) == (Lang::Js, World::Agent) {
+        if matches!((self.lang, self.world), (Lang::Js | Lang::Ts, World::Agent)) {
             adapt_to_old_node(&mut files);
         }
 
@@ -160,6 +167,10 @@ mod tests {
             for world in World::value_variants() {
                 let dir = parent.path().join(format!("{lang:?}-{world:?}"));
                 let project = Project { name: "abc".to_owned(), world: *world, lang: *lang };
+                if *lang == Lang::Ts && *world != World::Agent {
+                    assert!(project.create(&dir).is_err() && !dir.exists());
+                    continue;
+                }
                 let files = project.create(&dir).expect("created");
                 assert_eq!(Project::read(&dir).expect("read"), project);
                 let texts = files.iter().map(|file| fs::read_to_string(file).expect("text"));

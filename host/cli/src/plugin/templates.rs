@@ -69,6 +69,12 @@ pub(super) fn files(lang: Lang, world: World) -> &'static [TemplateFile] {
         (Lang::Js, World::Agent) => template!(
             "js/agent": "README.md", "package.json", "working.js", "shout.js", "shout.test.js"
         ),
+        (Lang::Ts, World::Agent) => template!(
+            "ts/agent": "README.md", "package.json", "tsconfig.json", "quorate.d.ts", "working.ts",
+            "shout.ts", "shout.test.ts"
+        ),
+        // A policy is not bundled, so nothing would remove its types.
+        (Lang::Ts, World::Balancer | World::Failure) => &[],
         (Lang::Python, World::Balancer) => template!(
             "python/balancer": "README.md", "policy.py", "test_policy.py", "routing.py",
             "balancing.py"
@@ -112,9 +118,9 @@ pub(super) fn files(lang: Lang, world: World) -> &'static [TemplateFile] {
 pub(super) fn runtime(lang: Lang) -> &'static [TemplateFile] {
     match lang {
         Lang::Rust => &[],
-        Lang::Js => template!(
+        Lang::Js | Lang::Ts => template!(
             "../runtime/js": "agent.js", "build.mjs", "console.js", "event-loop.js", "fetch.js",
-            "process.js", "random.js", "stack.js", "text.js", "wasi.wit", "web.js"
+            "process.js", "random.js", "stack.js", "text.js", "unsigned.mjs", "wasi.wit", "web.js"
         ),
         Lang::Python => template!(
             "../runtime/python": "quorate_agent.py", "quorate_runtime/__init__.py",

@@ -107,7 +107,7 @@ impl Tool {
     }
 }
 
-fn cache() -> anyhow::Result<PathBuf> {
+pub(super) fn cache() -> anyhow::Result<PathBuf> {
     let folders = Xdg::new().context("cannot locate the cache: set HOME")?;
     Ok(folders.cache_dir().join("quorate/tools"))
 }
@@ -133,14 +133,24 @@ pub(super) fn run(command: &mut Command) -> anyhow::Result<()> {
     } else {
         command.stdout(stderr()).status()
     };
-    match status {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(fatal(Exit::Failed, format!("`{name}` failed with {status}"), "")),
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            Err(fatal(Exit::Failed, format!("`{name}` is not installed"), install_hint(&name)))
-        }
-        Err(error) => Err(error).with_context(|| format!("cannot start `{name}`")),
+    match status.map_err(|error| not_started(&name, error))? {
+        status if status.success() => Ok(()),
+        status => Err(fatal(Exit::Failed, format!("`{name}` failed with {status}"), "")),
     }
+}
+
+/// Runs a command that explains its own failure, without echoing it. Returns whether it succeeded.
+pub(super) fn run_silently(command: &mut Command) -> anyhow::Result<bool> {
+    let name = command.get_program().to_string_lossy().into_owned();
+    let status = command.stdin(Stdio::null()).stdout(stderr()).status();
+    Ok(status.map_err(|error| not_started(&name, error))?.success())
+}
+
+fn not_started(name: &str, error: io::Error) -> anyhow::Error {
+    if error.kind() == ErrorKind::NotFound {
+        return fatal(Exit::Failed, format!("`{name}` is not installed"), install_hint(name));
+    }
+    anyhow::Error::from(error).context(format!("cannot start `{name}`"))
 }
 
 /// Runs a command through a pipe, so that its lines and the progress bar do not overwrite each other.

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use quorate_types::agent_log::AgentLogs;
 use quorate_types::deployment::{
-    DeploymentName, DeploymentSpec, DeploymentView, Deployments, Replicas,
+    CheckedComponent, DeploymentDetail, DeploymentName, DeploymentSpec, DeploymentView,
+    Deployments, Replicas,
 };
 use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::plugin::Version;
@@ -64,6 +65,22 @@ impl Client {
         self.put_deployment(id, &body).await
     }
 
+    /// Checks a component as [`Self::deploy`] would, and returns what it declares. Changes nothing.
+    /// Requires feature level 27.
+    pub async fn check_deployment(
+        &self,
+        id: &DeploymentName,
+        digest: Digest,
+        spec: &DeploymentSpec,
+    ) -> Result<CheckedComponent, ClientError> {
+        let mut body = json!(spec);
+        body["digest"] = json!(digest);
+
+        let request = request(Method::POST, id, Some("check")).json(&body)?;
+        let request = request.timeout(Duration::from_millis(DEADLINE_MS_MAX));
+        self.send(request.attempt_timeout_min(DEPLOY_ATTEMPT_TIMEOUT)).await
+    }
+
     async fn put_deployment(
         &self,
         id: &DeploymentName,
@@ -95,6 +112,17 @@ impl Client {
         id: &DeploymentName,
         consistency: Consistency,
     ) -> Result<DeploymentView, ClientError> {
+        let request = request(Method::GET, id, None);
+        self.send(request.query("consistency", consistency_name(consistency))).await
+    }
+
+    /// Like [`Self::deployment`], with the earlier versions that a deployment from source keeps. A
+    /// stale read lacks those.
+    pub async fn deployment_detail(
+        &self,
+        id: &DeploymentName,
+        consistency: Consistency,
+    ) -> Result<DeploymentDetail, ClientError> {
         let request = request(Method::GET, id, None);
         self.send(request.query("consistency", consistency_name(consistency))).await
     }

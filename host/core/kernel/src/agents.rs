@@ -163,6 +163,7 @@ impl Agents {
             ToAgents::DeploymentPrepared(ticket, result) => {
                 deployments.on_prepared(cx, hosted, ticket, result)
             }
+            ToAgents::VersionsBarrier(has_passed) => deployments.on_barrier(cx, has_passed),
             ToAgents::NodeRegistered(result) => self.on_node_registered(cx, result),
             ToAgents::Registered(index, sent, result) => {
                 hosted.on_registered(cx, index, &sent, result)

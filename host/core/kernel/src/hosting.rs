@@ -1,7 +1,12 @@
 //! The kernel's instructions to the plugin host about deployments.
 
-use quorate_types::Index;
+use quorate_ledger::Deployment;
 use quorate_types::deployment::{DeploymentName, DeploymentSpec};
+use quorate_types::secret::SecretValues;
+use quorate_types::{Digest, Index};
+
+use crate::context::Ctx;
+use crate::request::decrypt_all;
 
 /// The deployment for which a component is prepared.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,6 +18,24 @@ pub struct DeploymentLoad {
     pub id: DeploymentName,
     /// The deployment's settings.
     pub spec: DeploymentSpec,
+    /// The earlier versions to serve as well, newest first, if the log has a deployment from source.
+    pub kept: Option<Vec<Digest>>,
+    /// The values for the leader's trial start, if it could decrypt them. A node with a replica
+    /// fetches its own.
+    pub secrets: Option<SecretValues>,
+}
+
+impl DeploymentLoad {
+    /// Describes a deployment that the log has.
+    pub(crate) fn of(record: &Deployment, key: Option<Index>) -> Self {
+        let kept = record.from_source.then(|| record.kept.clone());
+        Self { key, id: record.id.clone(), spec: record.spec.clone(), kept, secrets: None }
+    }
+
+    /// Adds the secrets, because a worker's source often reads them as it loads.
+    pub(crate) fn for_trial(self, cx: &Ctx<'_>) -> Self {
+        Self { secrets: decrypt_all(cx, &self.id.namespace, &self.spec.secrets).ok(), ..self }
+    }
 }
 
 /// A change to the replicas that this node hosts. Work that has started is not affected.
@@ -27,8 +50,12 @@ pub enum Hosting {
         /// The deployment's key.
         deployment: Index,
     },
+    /// Tells a replica that it is stopping, so that it hands its workflows over between steps.
+    Drain(usize),
     /// Removes a replica.
     Remove(usize),
+    /// Drops these earlier versions of the deployment with this key.
+    Free(Index, Vec<Digest>),
     /// Drops the components and the settings of the deployment with this key.
     Unload(Index),
 }

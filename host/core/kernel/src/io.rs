@@ -12,6 +12,7 @@ use quorate_ledger::{ArchiveRead, ColdRead, Ledger, Outcome, ShardCommand, Views
 use quorate_policy::Snapshot;
 use quorate_signing::secret_cipher::SecretKeys;
 use quorate_types::agent_log::{LogLine, LogQuery};
+use quorate_types::deployment::SourceVersion;
 use quorate_types::health::ClusterEventKind;
 use quorate_types::passthrough::RequestHead;
 use quorate_types::plugin::{PluginOrigin, Trust};
@@ -19,6 +20,7 @@ use quorate_types::progress::AgentUpdate;
 use quorate_types::rotation::SecretReport;
 use quorate_types::service::{Page, Topic};
 use quorate_types::session::Effects;
+use quorate_types::task_info::LeasedTask;
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
     AgentId, CallId, CapabilitySet, Digest, EventKind, GroupId, Incarnation, Index, Lane,
@@ -112,6 +114,8 @@ pub struct WorkOrder {
     pub session: Option<String>,
     /// The session's whole state, if it is small and this node has it.
     pub state: Option<BTreeMap<String, Payload>>,
+    /// The whole lease, if the agent is a worker from source, which reports the attempt's end itself.
+    pub lease: Option<Box<LeasedTask>>,
 }
 
 /// The failure of a task or call on a hosted agent.
@@ -230,6 +234,8 @@ pub struct PreparedComponent {
     pub name: String,
     /// The capabilities, if the component is an agent.
     pub capabilities: CapabilitySet,
+    /// For a deployment from source, this version and then the kept ones that were loaded.
+    pub sources: Vec<SourceVersion>,
 }
 
 /// The failure of a [`Preparation`].

@@ -89,6 +89,8 @@ pub(crate) enum Purpose {
     CanaryStats(PolicySlot, NodeId),
     /// A read barrier for a worker node, in this session.
     WorkerBarrier(NodeId, u64),
+    /// A read barrier before the unused versions of deployments are freed.
+    VersionsBarrier,
     SwarmBarrier,
     SwarmStepDown,
     Deliver(Shipment),
@@ -127,6 +129,7 @@ impl Purpose {
             Self::Autopilot => ToCluster::AutopilotFinished(result).into(),
             Self::Prepare(id, node) => ToPlugins::PeerPrepared(id, node, result).into(),
             Self::CanaryStats(slot, node) => ToPlugins::StatsReceived(slot, node, result).into(),
+            Self::VersionsBarrier => ToAgents::VersionsBarrier(result.is_ok()).into(),
             Self::SwarmBarrier => Message::SwarmBarrier(result),
             Self::SwarmStepDown => Message::SwarmSteppedDown(result),
             Self::Deliver(shipment) => ToLeader::Delivered(shipment, result.is_ok()).into(),
@@ -230,6 +233,8 @@ pub(crate) enum ToAgents {
     VersionPrepared(Digest, Result<(), PreparationError>),
     Deployment(PendingId, DeploymentRequest),
     DeploymentPrepared(Ticket, Result<PreparedComponent, PreparationError>),
+    /// Whether the read barrier before freeing unused versions has passed.
+    VersionsBarrier(bool),
     NodeRegistered(OpResult),
     Registered(usize, Operation, OpResult),
     Reported(Operation, OpResult),

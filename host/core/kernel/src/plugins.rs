@@ -177,11 +177,7 @@ impl Plugins {
         let plugin = slot.strip_prefix(AGENT_SLOT_PREFIX);
         let plugin = plugin.filter(|_plugin| matches!(cause, Cause::Activation(_)));
         let upgrades = cx.view.system().deployments().filter(|it| Some(&*it.plugin) == plugin);
-        let upgrades = upgrades.map(|it| DeploymentLoad {
-            key: None,
-            id: it.id.clone(),
-            spec: it.spec.clone(),
-        });
+        let upgrades = upgrades.map(|record| DeploymentLoad::of(record, None).for_trial(cx));
         let preparation = Preparation {
             // The scope makes no difference to the checks of a component.
             slot: PolicyKind::of_slot(&slot).map_or(&*slot, |kind| kind.name()).to_owned(),

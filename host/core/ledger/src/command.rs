@@ -33,7 +33,7 @@ use quorate_types::{
 };
 
 pub use self::actor::Actor;
-pub use self::deployment::{DeploymentCommand, NewDeployment, Placement};
+pub use self::deployment::{DeploymentCommand, NewDeployment, Placement, UnusedVersions};
 pub use self::schedule::{ScheduleCommand, ScheduleStep};
 pub(crate) use self::shard::Revocation;
 pub use self::shard::{

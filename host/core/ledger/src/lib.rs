@@ -58,7 +58,7 @@ pub use command::{
     Batching, ClusterCommand, ClusterMember, Command, CommandKind, DeploymentCommand, LostAttempt,
     NewDeployment, NodeDown, NodeUp, Offer, Placement, PolicyAdoption, Reencrypted, Reservation,
     Resumption, RetireAgent, Revert, SLOT_BALANCER, SLOT_FAILURE, ScheduleCommand, ScheduleStep,
-    SetCapabilities, ShardCommand, SystemCommand, TaskBatch,
+    SetCapabilities, ShardCommand, SystemCommand, TaskBatch, UnusedVersions,
 };
 pub use feeds::{AgentChange, AgentFeed, LeaseFeed};
 pub use generation_reset::GenerationReset;

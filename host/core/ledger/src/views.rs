@@ -6,6 +6,7 @@ mod archive;
 mod attachments;
 mod cold;
 mod explain;
+mod kept_versions;
 mod queues;
 mod quotas;
 mod search;

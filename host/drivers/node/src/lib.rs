@@ -64,7 +64,7 @@ pub use quorate_wasm::{
     builtin::{self, World, testing},
     componentize, conformance,
     files::archive,
-    run_compile_subprocess,
+    run_compile_subprocess, source,
 };
 pub use rotation::{ApplyCredentials, RetiredSecrets};
 pub use secrets::{new_key, peer_id_of, read_token};

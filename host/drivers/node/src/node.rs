@@ -18,6 +18,7 @@ use quorate_signing::council::Signer;
 use quorate_storage::{DirectoryId, Identity, Log, LogOptions};
 use quorate_transport::Transport;
 use quorate_types::doctor::{DiskSpace, Resources};
+use quorate_types::http_egress::LocalApi;
 use quorate_types::service::BorrowedFuture;
 use quorate_types::span::Tracer;
 use quorate_types::text::error_chain;
@@ -71,6 +72,7 @@ struct NodeParts {
     /// Merges the peers' gossip keys, so that they never delay the failure detector.
     gossip: RuntimeThread,
     tracer: Option<Arc<OtlpTracer>>,
+    shared_env: Arc<SharedEnv>,
 }
 
 impl std::fmt::Debug for Node {
@@ -124,6 +126,11 @@ impl Node {
         Arc::new(self.parts.handle.clone())
     }
 
+    /// Gives workers from source their API, for as long as the caller holds it. They wait until then.
+    pub fn attach_api(&self, api: &Arc<dyn LocalApi>) {
+        self.parts.shared_env.attach_api(api);
+    }
+
     pub(crate) const fn handle_and_keyring(&self) -> (&NodeHandle, Option<&ServerKeyring>) {
         (&self.parts.handle, self.parts.keyring.as_ref())
     }
@@ -174,6 +181,7 @@ impl Node {
                 tracer,
                 keyring: _,
                 retired: _,
+                shared_env: _,
             } = parts;
             if let Some(council) = &council {
                 council.replica.close();
@@ -317,6 +325,7 @@ impl NodeParts {
             gossip,
             threads,
             tracer,
+            shared_env,
         })
     }
 }

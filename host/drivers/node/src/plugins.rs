@@ -143,18 +143,10 @@ impl PluginHost for Components {
     ) -> ReplyFuture<Result<PreparedComponent, PreparationError>> {
         let lost = |error: tokio::task::JoinError| PreparationError::Absent(error.to_string());
         let (policies, trust_policy) = (self.policies.clone(), self.trust_policy.clone());
-        let (agents, threads) = (Arc::clone(&self.agents), self.threads.clone());
+        let agents = Arc::clone(&self.agents);
         let work = self.threads.spawn_blocking(move || {
             if let Some(load) = preparation.deployment.as_deref() {
-                let (admitted, origin) = agents.admit_deployment(load, &preparation, &component)?;
-                let descriptor = admitted.descriptor().clone();
-                threads.block_on(agents.deployed.keep(
-                    load.clone(),
-                    admitted,
-                    &preparation.in_use,
-                ))?;
-                let (name, capabilities) = (descriptor.name, descriptor.capabilities);
-                Ok(PreparedComponent { origin, name, capabilities })
+                agents.prepare_deployment(load, &preparation, &component)
             } else if let Some(plugin) = preparation.slot.strip_prefix(AGENT_SLOT_PREFIX) {
                 agents.prepare_version(plugin, &preparation, &component)
             } else {
@@ -163,7 +155,10 @@ impl PluginHost for Components {
             }
         });
         Box::pin(async move {
-            let prepared = work.await.map_err(lost)??;
+            let mut prepared = work.await.map_err(lost)??;
+            for version in &mut prepared.sources {
+                version.capabilities = routable(&version.capabilities);
+            }
             Ok(PreparedComponent { capabilities: routable(&prepared.capabilities), ..prepared })
         })
     }

@@ -10,7 +10,6 @@ import { working as own } from "../../../working.js";
 const FAULTS = ["invalid", "unsupported-schema", "over-budget", "unavailable", "internal"];
 
 async function run(body) {
-  loadEnvironment();
   beginWork();
   try {
     return await body();
@@ -24,6 +23,7 @@ export const working = {
   // Every instance starts here, and may take a seed here without the `random` grant.
   describe() {
     reseed();
+    loadEnvironment();
     return run(() => own.describe());
   },
 

@@ -1,25 +1,16 @@
-// Adds redirects, gzip and abort signals to the engine's `fetch`, which makes a single exchange.
-// The host checks each hop against the allowlist.
+// `fetch`, with redirects, gzip and abort signals. The host checks each hop against the allowlist.
+
+import { extract, withBody } from "./bodies.js";
+import { Exchange } from "./exchange.js";
 
 // The Fetch Standard's limit.
 const REDIRECTS_MAX = 20;
 const REDIRECTS = [301, 302, 303, 307, 308];
+const STATUSES_WITHOUT_BODY = [204, 205, 304];
+// A body is read this far ahead, so that a short one is freed even if nobody reads it.
+const READ_AHEAD = { highWaterMark: 65_536, size: (chunk) => chunk.length };
 
-const engineFetch = globalThis.fetch;
-
-// The engine ignores the signal of a request that has a body.
-function abortable(promise, signal) {
-  if (!signal) return promise;
-  return new Promise((resolve, reject) => {
-    const abort = () => reject(signal.reason);
-    if (signal.aborted) abort();
-    signal.addEventListener("abort", abort);
-    promise.then(resolve, reject).then(() => signal.removeEventListener("abort", abort));
-  });
-}
-
-// Copies a stream, with `guard` around each read. Cancelling the copy does not reach the source,
-// because the engine ends the instance if bytes arrive for a cancelled body.
+// Copies a stream, with `guard` around each read.
 function relay(source, guard) {
   const reader = source.getReader();
   async function pull(controller) {
@@ -27,7 +18,7 @@ function relay(source, guard) {
     if (done) controller.close();
     else controller.enqueue(value);
   }
-  return new ReadableStream({ pull }, { highWaterMark: 0 });
+  return new ReadableStream({ pull, cancel: (reason) => reader.cancel(reason) }, { highWaterMark: 0 });
 }
 
 // The engine's decompressor accepts truncated input, so this checks the length in gzip's trailer.
@@ -49,17 +40,65 @@ function gunzip(body) {
   });
 }
 
-function send({ url, method, headers, body }) {
-  return new Promise((resolve, reject) => {
-    // The engine would finish a failed upload as if it were complete, so the upload stalls instead.
-    const stall = (error) => new Promise(() => reject(error));
-    if (body instanceof ReadableStream) body = relay(body, (read) => read.catch(stall));
+async function upload(exchange, content) {
+  if (content instanceof ReadableStream) {
+    for await (const chunk of content) if (!(await exchange.write(chunk))) break;
+  } else if (content) {
+    await exchange.write(content);
+  }
+  exchange.finish();
+}
 
-    // The engine drops the host's error code.
-    const message = `fetch failed: no response from ${url.host}; the agent's log has the reason`;
-    const failure = new TypeError(message);
-    engineFetch(new Request(url.href, { method, headers, body })).then(resolve, () => reject(failure));
-  });
+function download(exchange, signal, close) {
+  let stream;
+  // An abort also discards what was read ahead.
+  const abort = () => stream.error(signal.reason);
+  const end = (reason) => {
+    signal?.removeEventListener("abort", abort);
+    close(reason);
+  };
+
+  async function pull() {
+    try {
+      const bytes = await exchange.read();
+      if (bytes) return stream.enqueue(bytes);
+      stream.close();
+    } catch (error) {
+      stream.error(error);
+    }
+    end();
+  }
+
+  signal?.addEventListener("abort", abort);
+  return new ReadableStream({ start: (controller) => void (stream = controller), pull, cancel: end }, READ_AHEAD);
+}
+
+// Makes one exchange. Returns the response's head and body.
+async function send({ url, method, headers, content }, signal) {
+  signal?.throwIfAborted();
+  const pairs = [...headers];
+  if (content instanceof Uint8Array) pairs.push(["content-length", String(content.length)]);
+
+  const exchange = new Exchange(method, url, pairs);
+  const abort = () => close(signal.reason);
+  const close = (reason) => {
+    signal?.removeEventListener("abort", abort);
+    exchange.close(reason);
+  };
+  signal?.addEventListener("abort", abort);
+  // The response may begin before the upload has ended.
+  upload(exchange, content).catch(close);
+
+  try {
+    const head = await exchange.head();
+    const hasBody = method !== "HEAD" && !STATUSES_WITHOUT_BODY.includes(head.status);
+    const response = { status: head.status, headers: new Headers(head.headers), url: url.href };
+    if (!hasBody) close();
+    return { ...response, body: hasBody ? download(exchange, signal, close) : null };
+  } catch (error) {
+    close(error);
+    throw error;
+  }
 }
 
 function redirect(request, { status, headers }) {
@@ -69,67 +108,35 @@ function redirect(request, { status, headers }) {
   request.url = target;
 
   if (status === 303 ? request.method !== "HEAD" : status < 303 && request.method === "POST") {
-    Object.assign(request, { method: "GET", body: undefined });
+    Object.assign(request, { method: "GET", content: undefined });
     for (const name of ["content-type", "content-length"]) request.headers.delete(name);
   }
-  if (request.body instanceof ReadableStream) throw new TypeError("fetch failed: cannot redirect a streamed body");
-}
-
-function withBody(response, body, redirected = response.redirected) {
-  const { status, statusText, headers, url } = response;
-  return Object.defineProperties(new Response(body, { status, statusText, headers }), {
-    url: { value: url },
-    redirected: { value: redirected },
-  });
-}
-
-function decodedBody({ body, headers }, signal) {
-  if (!body) return null;
-  const isGzip = /^(x-)?gzip$/i.test(headers.get("content-encoding"));
-  return relay(isGzip ? gunzip(body) : body, (read) => abortable(read, signal));
+  if (request.content instanceof ReadableStream) throw new TypeError("fetch failed: cannot redirect a streamed body");
 }
 
 globalThis.fetch = async function fetch(input, init) {
   const base = input instanceof Request ? input : { url: input };
   const signal = init?.signal ?? base.signal;
-  const request = {
-    url: new URL(base.url),
-    method: (init?.method ?? base.method ?? "GET").toUpperCase(),
-    headers: new Headers(init?.headers ?? base.headers),
-    body: init?.body ?? base.body,
-  };
+  const url = new URL(base.url);
+  const method = (init?.method ?? base.method ?? "GET").toUpperCase();
+  const headers = new Headers(init?.headers ?? base.headers);
 
+  const { content, type } = await extract(init?.body ?? base.body);
+  if (type && !headers.has("content-type")) headers.set("content-type", type);
+  if (!(content instanceof ReadableStream)) headers.delete("content-length");
+
+  const request = { url, method, headers, content };
   for (let hops = 0; hops <= REDIRECTS_MAX; hops++) {
-    if (signal?.aborted) throw signal.reason;
-    const response = await abortable(send(request), signal);
-    const isRedirect = REDIRECTS.includes(response.status) && response.headers.has("location");
-    if (!isRedirect || init?.redirect === "manual") return withBody(response, decodedBody(response, signal), hops > 0);
+    const { body, ...head } = await send(request, signal);
+    const isRedirect = REDIRECTS.includes(head.status) && head.headers.has("location");
+    if (!isRedirect || init?.redirect === "manual") {
+      const isGzip = body && /^(x-)?gzip$/i.test(head.headers.get("content-encoding"));
+      return withBody({ ...head, redirected: hops > 0 }, isGzip ? gunzip(body) : body);
+    }
+
+    await body?.cancel();
     if (init?.redirect === "error") throw new TypeError("fetch failed: unexpected redirect");
-    redirect(request, response);
+    redirect(request, head);
   }
   throw new TypeError(`fetch failed: more than ${REDIRECTS_MAX} redirects`);
-};
-
-for (const { prototype } of [Request, Response]) {
-  prototype.bytes ??= async function () {
-    return new Uint8Array(await this.arrayBuffer());
-  };
-}
-
-// A response's body cannot be replaced, so the original reads its half through a second copy.
-Response.prototype.clone ??= function () {
-  const [own, other] = (this.body?.tee() ?? [null, null]).map((body) => withBody(this, body));
-  for (const name of ["body", "bodyUsed"]) Object.defineProperty(this, name, { get: () => own[name], configurable: true });
-  for (const name of ["arrayBuffer", "blob", "formData", "json", "text"]) this[name] = () => own[name]();
-  return other;
-};
-
-ReadableStream.prototype[Symbol.asyncIterator] ??= async function* () {
-  const reader = this.getReader();
-  try {
-    for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) yield chunk.value;
-  } finally {
-    reader.releaseLock();
-    await this.cancel();
-  }
 };

@@ -1,20 +1,22 @@
-// Makes errors, the console and timers behave as they do in a QuickJS agent.
+// Makes errors, the console, timers and abort signals behave as they do in a QuickJS agent.
 
 import { exit } from "wasi:cli/exit@0.2.0";
 
 import { reseed } from "../random.js";
 import { describeFrame } from "../stack.js";
+import { after, cancel } from "./event-loop.js";
 
 // Top-level code runs at build time, where this engine cannot ask for random bytes.
 reseed(new TextEncoder().encode("build-time seed."));
 
 // The WIT bindings live in another realm, whose values would fail `instanceof` in the project's code.
-const bindings = exit.constructor("return globalThis")();
+export const bindings = exit.constructor("return globalThis")();
 for (const name of ["Array", "ArrayBuffer", "Error", "Uint8Array"])
   Object.setPrototypeOf(bindings[name].prototype, globalThis[name].prototype);
 
+export const engineStack = Object.getOwnPropertyDescriptor(Error.prototype, "stack").get;
+
 for (const { prototype } of [Error, bindings.Error]) {
-  const engineStack = Object.getOwnPropertyDescriptor(prototype, "stack").get;
   Object.defineProperty(prototype, "stack", {
     get() {
       const frames = [...engineStack.call(this).matchAll(/^(?:async\*)?(.*)@.*bundle\.js:(\d+):(\d+)$/gm)];
@@ -28,7 +30,8 @@ for (const { prototype } of [Error, bindings.Error]) {
 function show(value) {
   if (!(value instanceof Error)) return value;
   const cause = value.cause instanceof Error ? `caused by ${value.cause}` : "";
-  return `${value}\n${value.stack ?? ""}${cause}`.trimEnd();
+  const frames = String(value.stack).match(/^ {4}at .*/gm) ?? [];
+  return [value, ...frames, cause].join("\n").trimEnd();
 }
 
 // An object keeps its own argument, because only the engine can print it.
@@ -57,17 +60,48 @@ export function beginWork() {
   currentWork++;
 }
 
-for (const name of ["setTimeout", "setInterval"]) {
-  const schedule = globalThis[name];
-  globalThis[name] = (callback, delay = 0, ...args) => {
-    const owner = currentWork;
-    return schedule(() => {
-      try {
-        callback(...args);
-      } catch (error) {
-        if (owner === currentWork) crash(error);
-        else console.error("Uncaught in a timer of earlier work:", error);
-      }
-    }, delay);
-  };
+const timers = new Map();
+let lastTimer = 0;
+
+function addTimer(callback, delay, args, repeats) {
+  const id = ++lastTimer;
+  const owner = currentWork;
+  const start = () => timers.set(id, after(Math.max(Number(delay) || 0, 0), fire));
+  function fire() {
+    if (repeats) start();
+    else timers.delete(id);
+
+    try {
+      callback(...args);
+    } catch (error) {
+      if (owner === currentWork) crash(error);
+      else console.error("Uncaught in a timer of earlier work:", error);
+    }
+  }
+
+  start();
+  return id;
 }
+
+function clearTimer(id) {
+  if (timers.has(id)) cancel(timers.get(id));
+  timers.delete(id);
+}
+
+Object.assign(globalThis, {
+  setTimeout: (callback, delay, ...args) => addTimer(callback, delay, args, false),
+  setInterval: (callback, delay, ...args) => addTimer(callback, delay, args, true),
+  clearTimeout: clearTimer,
+  clearInterval: clearTimer,
+});
+
+AbortSignal.timeout = (ms) => {
+  const controller = new AbortController();
+  after(ms, () => controller.abort(new DOMException("the operation timed out", "TimeoutError")));
+  return controller.signal;
+};
+
+// The engine's method sets the exception but reports success, which later ends the instance.
+AbortSignal.prototype.throwIfAborted = function () {
+  if (this.aborted) throw this.reason;
+};

@@ -26,8 +26,6 @@ const NO_INPUTS = {
 const invalid = (reason) => ({ tag: "invalid", val: reason });
 const parseJson = (bytes) => JSON.parse(new TextDecoder("utf-8", { fatal: true }).decode(bytes));
 const toMap = (pairs) => (pairs?.length > 0 ? new Map(pairs) : undefined);
-// The bindings pass a `u32` of 2 ** 31 or more as a negative number.
-const unsigned = (value) => value >>> 0;
 
 function setLoad(endpoint, load) {
   endpoint.inFlight = load.inFlight;
@@ -102,7 +100,6 @@ class Pool {
 
   put(records) {
     for (const record of records) {
-      record.capacity = unsigned(record.capacity);
       record.labels = toMap(record.labels);
       record.nodeLabels = toMap(record.nodeLabels);
       record.stale = record.metrics?.stale;
@@ -128,7 +125,6 @@ class Pool {
     // Only hashes need all 64 bits, and numbers are easier to calculate with.
     record.size = Number(record.size);
     record.nowMs = Number(record.nowMs);
-    record.cost = unsigned(record.cost);
     record.labels = toMap(record.labels);
     record.headers = toMap(record.headers);
     record.attributes = toMap(record.attributes);
@@ -152,7 +148,7 @@ class Pool {
       policy.observe(endpoint, {
         outcome,
         status: status ?? undefined,
-        retryAfterMs: retryAfterMs == null ? undefined : unsigned(retryAfterMs),
+        retryAfterMs: retryAfterMs ?? undefined,
         latencyUs: Number(latencyUs),
         durationUs: Number(durationUs),
       });

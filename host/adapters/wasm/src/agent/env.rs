@@ -31,6 +31,11 @@ pub trait ClusterEnv: Send + Sync {
     /// Returns the name and the incarnation under which the agent is registered.
     fn identity(&self) -> (&str, Incarnation);
 
+    /// Returns the agent's namespace.
+    fn namespace(&self) -> &str {
+        quorate_types::task::NAMESPACE_DEFAULT
+    }
+
     /// Returns the services behind the interfaces of `quorate:actions`, if there are any.
     fn actions(&self) -> Option<&dyn ActionsEnv> {
         None
@@ -161,6 +166,20 @@ pub trait AgentEnv: Send + Sync + 'static {
     ) -> ReplyFuture<Result<EgressResponse, EgressError>> {
         let reason = "outbound HTTP is not available in this environment";
         Box::pin(std::future::ready(Err(EgressErrorKind::Invalid.because(reason))))
+    }
+
+    /// Sends a request to this node's HTTP API, as a worker of the agent's namespace.
+    fn send_api(
+        &self,
+        _request: EgressRequest,
+    ) -> ReplyFuture<Result<EgressResponse, EgressError>> {
+        let reason = "the API is not available in this environment";
+        Box::pin(std::future::ready(Err(EgressErrorKind::Invalid.because(reason))))
+    }
+
+    /// Whether the agent or its node is stopping, or the node is drained.
+    fn is_draining(&self) -> bool {
+        false
     }
 
     /// Returns the services behind the interfaces of `quorate:cluster`, if there are any.

@@ -12,7 +12,7 @@ const SESSION: &str = "quorate:session/session@0.1.0";
 /// Needs no grant, because it affects only the work that the agent itself gets.
 const METRICS: &str = "quorate:metrics/metrics@0.1.0";
 
-/// A permission. All but `Files` allow an interface of Quorate's own packages.
+/// A permission. All but `Files` and `Api` allow an interface of Quorate's own packages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grant {
     /// Write to the node's log.
@@ -51,11 +51,13 @@ pub enum Grant {
     Journal,
     /// Write files in `/tmp` and in writable mounts.
     Files,
+    /// For a worker from source, use the HTTP API as a worker of its namespace.
+    Api,
 }
 
 impl Grant {
     /// Every grant.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Log,
         Self::Clock,
         Self::Random,
@@ -74,7 +76,11 @@ impl Grant {
         Self::Council,
         Self::Journal,
         Self::Files,
+        Self::Api,
     ];
+
+    /// The grants that a worker from source uses for its own work.
+    pub const OF_SOURCE: [Self; 2] = [Self::Blobs, Self::Journal];
 
     /// Returns the grant that allows an import such as `quorate:host/log@0.1.0`.
     pub fn of_import(import: &str) -> Option<Self> {
@@ -123,6 +129,7 @@ impl Grant {
             Self::Council => "council",
             Self::Journal => "journal",
             Self::Files => "files",
+            Self::Api => "api",
         }
     }
 
@@ -145,7 +152,7 @@ impl Grant {
             Self::Messages => "quorate:actions/messages@0.1.0",
             Self::Council => "quorate:actions/council@0.1.0",
             Self::Journal => "quorate:workflow/journal@0.1.0",
-            Self::Files => return None,
+            Self::Files | Self::Api => return None,
         })
     }
 

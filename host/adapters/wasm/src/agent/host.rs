@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::FutureExt as _;
-use quorate_types::deployment::DeploymentSpec;
+use quorate_types::deployment::{DeploymentSpec, SourceVersion};
 use quorate_types::{CapabilitySet, Digest};
+use tokio::sync::OnceCell;
 use wasmtime::{Engine, Store};
 
 use super::console::LogLimit;
@@ -18,12 +20,14 @@ use crate::compile::subprocess::CompilerCommand;
 use crate::compile::{CompileCounts, Compiler};
 use crate::engine::{self, CompileMode};
 use crate::error::{AdmitError, HostError};
+use crate::files::{SOURCE_PATH, Unpacked};
 use crate::inspect::ComponentInfo;
 use crate::limits::{
     AgentLimits, CAPABILITIES_MAX, LOCK_HANDLES_MAX, NAME_BYTES_MAX, SUBSCRIPTIONS_MAX,
     ShapeLimits, Slice,
 };
 use crate::memory::budget::MemoryBudget;
+use crate::source::{Description, Source};
 use crate::ticker::{TickGuard, Ticker};
 use crate::trap::reason;
 
@@ -56,6 +60,15 @@ pub struct AgentComponent {
     pub(super) grants: Grants,
     digest: Digest,
     descriptor: AgentDescriptor,
+    pub(super) source: Option<WorkerSource>,
+}
+
+/// The source of a worker, whose interpreter is the component.
+pub(super) struct WorkerSource {
+    pub(super) description: Description,
+    pub(super) archive: Bytes,
+    /// The files on this node's disk, from the first instance on.
+    pub(super) unpacked: OnceCell<Arc<Unpacked>>,
 }
 
 /// An agent's self-description.
@@ -124,16 +137,33 @@ impl AgentHost {
         let outline = ComponentInfo::read_within(bytes, limits)?;
         let shape = Shape::within(&outline, grants)?;
         let digest = Digest::of(bytes);
-        let component = self.compiler.compile((digest, bytes), outline.compile_cost())?;
+        let source = if shape == Shape::Working { Source::read(bytes)? } else { None };
+        let code = match &source {
+            Some(source) => (Digest::of(source.interpreter), source.interpreter),
+            None => (digest, bytes),
+        };
+        let component = self.compiler.compile(code, outline.compile_cost())?;
         engine::check_needs(&component, limits)?;
         let differs =
             |error| AdmitError::WorldDiffers { world: shape.world(), reason: reason(&error) };
         let linked = shape.link(&component, grants).map_err(differs)?;
         let named = || working::Descriptor { name: name.into(), capabilities: vec![name.into()] };
         let initial_memory_bytes = outline.initial_memory_bytes();
-        let described = self.shared.trial(&linked, grants, initial_memory_bytes)?;
+        let described = match &source {
+            // A worker's code needs its variables and files, which only a deployment has.
+            Some(Source { description: Description { name, capabilities, .. }, .. }) => {
+                Some(working::Descriptor { name: name.clone(), capabilities: capabilities.clone() })
+            }
+            None => self.shared.trial(&linked, grants, initial_memory_bytes)?,
+        };
         let descriptor = descriptor(described.unwrap_or_else(named))?;
         let imports_files = outline.imports_files();
+
+        let source = source.map(|Source { description, archive, .. }| WorkerSource {
+            description,
+            archive: Bytes::copy_from_slice(archive),
+            unpacked: OnceCell::new(),
+        });
 
         let shared = Arc::clone(&self.shared);
         Ok(Arc::new(AgentComponent {
@@ -145,6 +175,7 @@ impl AgentHost {
             grants,
             digest,
             descriptor,
+            source,
         }))
     }
 }
@@ -158,6 +189,23 @@ impl AgentComponent {
     /// Whether this is a WASI program, which was named when it was admitted.
     pub fn is_program(&self) -> bool {
         self.shape != Shape::Working
+    }
+
+    /// Whether this is a worker from source.
+    pub const fn is_source(&self) -> bool {
+        self.source.is_some()
+    }
+
+    /// Describes a worker from source to the cluster.
+    pub fn source_version(&self) -> Option<SourceVersion> {
+        let Description { pausing, queues, .. } = &self.source.as_ref()?.description;
+        Some(SourceVersion {
+            name: self.digest.short(),
+            digest: self.digest,
+            capabilities: self.descriptor.capabilities.clone(),
+            pausing: pausing.clone(),
+            queues: queues.clone(),
+        })
     }
 
     /// Whether this is a `wasi:http` handler, the only shape that can take an HTTP request.
@@ -194,6 +242,12 @@ impl AgentComponent {
                  with a larger `--memory`",
                 self.initial_memory_bytes.div_ceil(1 << 20),
                 limit >> 20
+            ));
+        }
+
+        if self.is_source() && spec.mounts.contains_key(SOURCE_PATH) {
+            return Err(format!(
+                "a worker's source is at {SOURCE_PATH}; mount the folder elsewhere"
             ));
         }
 

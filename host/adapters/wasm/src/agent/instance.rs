@@ -1,11 +1,14 @@
 //! A running agent: instantiates it on demand, executes work under a deadline, validates results.
 
+mod worker;
+
 use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
-use quorate_types::limits::{BLOB_BYTES_MAX, CALL_BYTES_MAX, INLINE_BYTES_MAX};
+use quorate_types::http_egress::INTERNAL_URL;
+use quorate_types::limits::{BLOB_BYTES_MAX, CALL_BYTES_MAX};
 use quorate_types::progress::{Listener, ReadPosition};
 use quorate_types::rng::Rng;
 use quorate_types::{Digest, Payload};
@@ -14,6 +17,7 @@ use wasmtime::{PoolConcurrencyLimitError, Store};
 use super::console::{Console, LogLimit, WorkLabel};
 use super::effects::PendingEffects;
 use super::env::AgentEnv;
+use super::gateway::Gateway;
 use super::grants::Grant;
 use super::host::AgentComponent;
 use super::program::Launch;
@@ -22,7 +26,7 @@ use super::shape::{Entry, Shape};
 use super::state::AgentState;
 use super::work::{AgentFault, Completion, Turn, Work, WorkKind};
 use crate::agent::bindings::exports::quorate::agent::working;
-use crate::files::FileError;
+use crate::files::{AgentFiles, FileError, InstanceFiles};
 use crate::limits::{PREVIEW_1_CALL_BYTES_MAX, Slice};
 use crate::trap::reason;
 
@@ -80,6 +84,11 @@ impl AgentInstance {
         self.instantiations
     }
 
+    /// Whether an instance exists. A trap or a cancellation ends it.
+    pub const fn is_running(&self) -> bool {
+        self.instance.is_some()
+    }
+
     /// Instantiates the agent ahead of time, if necessary, so that the next work item starts
     /// immediately. Fails after `timeout_ms`.
     pub async fn ready(&mut self, timeout_ms: u64) -> Result<(), AgentFault> {
@@ -124,6 +133,11 @@ impl AgentInstance {
             return Err(AgentFault::Invalid(
                 "only a `wasi:http` handler takes HTTP requests".into(),
             ));
+        }
+
+        if self.component.is_source() {
+            let reason = "a worker from source needs a cluster; run `quorate agent deploy`";
+            return Err(AgentFault::Invalid(reason.to_owned()));
         }
 
         let _hold = self.component.shared.hold();
@@ -234,11 +248,16 @@ impl AgentInstance {
         let state = store.data_mut();
         state.limiter.memory_bytes_max = component.memory_limit(settings.memory_bytes);
 
+        if let Some(source) = &component.source {
+            let (env, archive) = (Arc::clone(&state.env), source.archive.clone());
+            state.gateway = Some(Arc::new(Gateway::new(env, component.grants, archive)));
+        }
+
         if let Some(files) = settings.files.as_ref().filter(|_files| component.imports_files) {
-            match files.open(component.grants.has(Grant::Files)).await {
+            match open_files(component, files).await {
                 Ok(files) => state.files = Some(files),
                 // Most agents never use `/tmp`, so a full or failed disk must not stop them.
-                Err(error) if !files.has_mounts() => {
+                Err(error) if !files.has_mounts() && !component.is_source() => {
                     state.console.lock().report(&format!("the instance has no /tmp: {error}"));
                 }
                 Err(
@@ -254,7 +273,16 @@ impl AgentInstance {
         }
 
         // A program gets its context with its work. Other agents seldom need one at all.
-        if !component.is_program() && (state.files.is_some() || !settings.args.is_empty()) {
+        if let Some(source) = &component.source {
+            let mut context = state.wasi_builder(&source.description.entry, &settings.args)?;
+            context.env("QUORATE_ENTRY", &source.description.entry);
+            context.env("QUORATE_URL", INTERNAL_URL);
+            context.env("QUORATE_VERSION", component.digest().short());
+            if let Some(cluster) = state.env.cluster() {
+                context.env("QUORATE_NAMESPACE", cluster.namespace());
+            }
+            state.set_wasi(context);
+        } else if !component.is_program() && (state.files.is_some() || !settings.args.is_empty()) {
             state.set_wasi(state.wasi_builder(&component.descriptor().name, &settings.args)?);
         }
         Ok(())
@@ -301,6 +329,18 @@ impl AgentInstance {
     }
 }
 
+async fn open_files(
+    component: &AgentComponent,
+    files: &Arc<AgentFiles>,
+) -> Result<InstanceFiles, FileError> {
+    let mut unpacked = None;
+    if let Some(source) = &component.source {
+        let unpack = || files.unpack(source.archive.clone());
+        unpacked = Some(Arc::clone(source.unpacked.get_or_try_init(unpack).await?));
+    }
+    files.open(component.grants.has(Grant::Files), unpacked).await
+}
+
 fn to_guest(work: Work) -> working::Work {
     working::Work {
         kind: match work.kind {
@@ -319,10 +359,11 @@ fn to_guest(work: Work) -> working::Work {
     }
 }
 
-/// Converts the guest's result, checking the size limit for a task result or call reply.
+/// Converts the guest's result, and checks the size of a call's reply. The node stores a task's
+/// large result as a blob.
 fn payload(kind: WorkKind, answer: working::Payload) -> Result<Payload, AgentFault> {
     let inline_max = match kind {
-        WorkKind::Task => INLINE_BYTES_MAX,
+        WorkKind::Task => usize::try_from(BLOB_BYTES_MAX).unwrap_or(usize::MAX),
         WorkKind::Call => CALL_BYTES_MAX,
     };
     match answer {

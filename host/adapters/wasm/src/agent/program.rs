@@ -103,7 +103,7 @@ impl Program {
     }
 }
 
-async fn relayed(
+pub(super) async fn relayed(
     running: impl Future<Output = Result<(), AgentFault>>,
     mut relay: Relay<'_>,
 ) -> Result<(), AgentFault> {

@@ -137,7 +137,7 @@ fn link_granted(linker: &mut Linker<AgentState>, grants: Grants) -> wasmtime::Re
         Grant::Membership => actions::membership::add_to_linker::<_, Own>(linker, |state| state),
         Grant::Messages => actions::messages::add_to_linker::<_, Own>(linker, |state| state),
         Grant::Council => actions::council::add_to_linker::<_, Own>(linker, |state| state),
-        Grant::Files => Ok(()),
+        Grant::Files | Grant::Api => Ok(()),
         Grant::Journal => {
             workflow::journal::add_to_linker::<_, Own>(linker, |state| state)?;
             session::session::add_to_linker::<_, Own>(linker, |state| state)?;

@@ -13,9 +13,10 @@ use wasmtime_wasi_http::{WasiHttpCtxView, WasiHttpView};
 use super::console::{Console, LogLimit, SharedConsole};
 use super::effects::PendingEffects;
 use super::env::AgentEnv;
+use super::gateway::Gateway;
 use super::grants::{Grant, Grants};
 use super::rate::RateLimiter;
-use super::wasi::{Wasi, context_builder};
+use super::wasi::{Outgoing, Wasi, context_builder};
 use super::work::{AgentFault, Work, WorkKind};
 use super::workflow_run::Run;
 use crate::agent::bindings::quorate::common::types::Fault;
@@ -40,6 +41,8 @@ pub(crate) struct AgentState {
     pub(super) rng: Rng,
     pub(super) grants: Grants,
     pub(super) console: SharedConsole,
+    /// Present for a worker from source.
+    pub(super) gateway: Option<Arc<Gateway>>,
     wasi: Option<Box<Wasi>>,
     /// Dropped after `wasi`, which has the files open.
     pub(super) files: Option<InstanceFiles>,
@@ -93,6 +96,7 @@ impl AgentState {
             limiter,
             rng: Rng::new(seed),
             grants,
+            gateway: None,
             wasi: None,
             files: None,
             workflow: None,
@@ -149,8 +153,9 @@ impl AgentState {
         self.trace = work.trace;
         self.listener = listener;
         self.streamed_bytes = 0;
-        self.workflow =
-            work.lease.map(|(task, token)| Box::new(Run::new(task, token, work.attempt)));
+        // A worker from source has a replay engine of its own.
+        let lease = if self.gateway.is_some() { None } else { work.lease };
+        self.workflow = lease.map(|(task, token)| Box::new(Run::new(task, token, work.attempt)));
         self.input_blob = match work.input {
             Payload::Blob { digest, .. } => Some(digest),
             Payload::Inline(_) => None,
@@ -208,8 +213,9 @@ impl AgentState {
     }
 
     fn new_wasi(&self, context: WasiCtxBuilder) -> Box<Wasi> {
-        let Self { env, grants, console, buffers, limits, .. } = self;
-        Box::new(Wasi::new(context, env, *grants, console, buffers, limits.wasi_handles_max))
+        let Self { env, grants, console, buffers, limits, gateway, .. } = self;
+        let outgoing = Outgoing::new(env, *grants, console, buffers, gateway.clone());
+        Box::new(Wasi::new(context, outgoing, limits.wasi_handles_max))
     }
 
     /// Returns a WASI context with a command line and the directories, for [`Self::set_wasi`].

@@ -21,9 +21,8 @@ use super::console::{SharedConsole, Stream};
 use super::env::AgentEnv;
 use super::grants::{Grant, Grants};
 use crate::limits::{RANDOM_BYTES_MAX, STOPPED_CLOCK_NS, SUBSCRIPTIONS_MAX};
-use crate::memory::buffer::Buffers;
 use deadlock::DeadlockDetector;
-use outgoing::Outgoing;
+pub(super) use outgoing::Outgoing;
 use stdio::Sink;
 use subscriptions::Subscriptions;
 
@@ -41,26 +40,14 @@ pub(super) struct Wasi {
 }
 
 impl Wasi {
-    pub(super) fn new(
-        mut context: WasiCtxBuilder,
-        env: &Arc<dyn AgentEnv>,
-        grants: Grants,
-        console: &SharedConsole,
-        buffers: &Buffers,
-        handles_max: usize,
-    ) -> Self {
+    pub(super) fn new(mut context: WasiCtxBuilder, outgoing: Outgoing, handles_max: usize) -> Self {
         let mut context = context.build_p1();
         context.ctx().table.set_max_capacity(handles_max);
 
         let mut http = WasiHttpCtx::new();
         http.set_field_size_limit(HEADER_BYTES_MAX);
 
-        Self {
-            context,
-            http,
-            subscriptions: Subscriptions::default(),
-            outgoing: Outgoing::new(env, grants, console, buffers),
-        }
+        Self { context, http, subscriptions: Subscriptions::default(), outgoing }
     }
 
     pub(super) fn preview_1(&mut self) -> &mut WasiP1Ctx {

@@ -89,8 +89,23 @@ impl AgentState {
         Ok(())
     }
 
+    async fn warn_of_overlap(&mut self, name: &str) -> Result<(), Fault> {
+        let env = Arc::clone(&self.env);
+        let run = self.run()?;
+        let Some(message) = run.overlap(name) else { return Ok(()) };
+        tracing::warn!(task = %run.task, "{message}");
+
+        let entry = note_step(note::OVERLAP.to_owned(), &message.as_str().into(), 0);
+        let write = JournalWrite { entries: vec![entry], ..run.empty_write() };
+        self.console.lock().report(&message);
+        // Only `task why` misses a note that is refused, as it is below feature level 27.
+        journals(&*env)?.write(write).await.ok();
+        Ok(())
+    }
+
     async fn wait(&mut self, names: &[String], need: Need) -> Result<(), Fault> {
         while let Some(wait) = self.run()?.unmet(names, need)? {
+            self.warn_of_overlap(names.first().map_or("a wait", String::as_str)).await?;
             self.write_changes(Some(wait)).await?;
         }
         Ok(())
@@ -307,6 +322,7 @@ impl journal::Host for AgentState {
         if or_fault!(self.claim(&name, EntryKind::Step).await) {
             return Ok(self.outcome(name).await.map(Some));
         }
+        or_fault!(self.warn_of_overlap(&name).await);
         // The step's side effect may depend on the children and decisions before it.
         or_fault!(self.write_changes(None).await);
         or_fault!(self.hand_over_if_stopping().await);

@@ -101,6 +101,7 @@ pub(crate) struct Run {
     /// Failed children that it has gone on after, which the journal does not know yet.
     handled: BTreeSet<String>,
     was_interrupted: bool,
+    has_warned_of_overlap: bool,
 }
 
 pub(super) fn note_step(name: String, value: &serde_json::Value, took_ms: u64) -> NewEntry {
@@ -143,6 +144,7 @@ impl Run {
             seen_failures: BTreeSet::new(),
             handled: BTreeSet::new(),
             was_interrupted: false,
+            has_warned_of_overlap: false,
         }
     }
 
@@ -226,6 +228,21 @@ impl Run {
     pub(super) fn stored_kind(&self, name: &str, wanted: EntryKind) -> Option<EntryKind> {
         let gives_way = wanted != EntryKind::Signal && self.early_signals.contains(name);
         self.entry(name).map(|entry| entry.kind).filter(|_kind| !gives_way)
+    }
+
+    /// The warning for a step or a wait that begins while a step is running, once for each task. A
+    /// replay returns results in the order in which it asks for them, and a wait drops the instance.
+    pub(super) fn overlap(&mut self, name: &str) -> Option<String> {
+        let running = self.running.keys().next()?;
+        if self.has_warned_of_overlap || self.entries.contains_key(note::OVERLAP) {
+            return None;
+        }
+
+        self.has_warned_of_overlap = true;
+        Some(format!(
+            "`{name}` overlaps the step `{running}`, so a replay may see them end in another order, \
+             or run the step again; run steps one after another, or deploy a worker's source"
+        ))
     }
 
     /// Warns or fails if beginning `new` skips recorded work.

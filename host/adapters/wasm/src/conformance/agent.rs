@@ -25,6 +25,7 @@ use crate::error::HostError;
 use crate::inspect::ComponentInfo;
 use crate::limit_classes::{agent_shapes, classify};
 use crate::limits::{AgentLimits, Class};
+use crate::source::Source;
 
 const WORK_MS_MAX: u64 = 10_000;
 const SHOWN_BYTES_MAX: usize = 60;
@@ -48,6 +49,10 @@ pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, H
         let nothing = "the agent declares no capability, so no work can be routed to it";
         return Ok(vec![world, size, Check::of("work", Err(nothing.to_owned()))]);
     };
+    // Its handlers need a cluster.
+    if agent.is_source() {
+        return Ok(vec![world, size]);
+    }
     let env = Arc::new(InMemoryEnv::default());
     let work = Work {
         kind: WorkKind::Task,
@@ -82,6 +87,9 @@ pub fn agent_name(component: &[u8]) -> Result<Option<String>, String> {
     let shape = ComponentInfo::read(component).and_then(|outline| Shape::of(&outline));
     if shape.map_err(|error| error_chain(&error))? != Shape::Working {
         return Ok(None);
+    }
+    if let Some(source) = Source::read(component).map_err(|error| error_chain(&error))? {
+        return Ok(Some(source.description.name));
     }
     Ok(Some(admit_on_trial(component, Grants::ALL)?.descriptor().name.clone()))
 }

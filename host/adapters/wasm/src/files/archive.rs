@@ -188,6 +188,11 @@ impl<'a> Tree<'a> {
         self.0.iter().map(|(path, content)| (path.as_path(), content.is_none()))
     }
 
+    /// The content of a regular file.
+    pub fn file(&self, path: &Path) -> Option<&'a [u8]> {
+        self.0.get(path).copied().flatten()
+    }
+
     /// Creates the entries in an empty directory.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         for (path, content) in &self.0 {

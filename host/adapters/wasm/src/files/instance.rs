@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_types::Digest;
 use quorate_types::deployment::{DeploymentSpec, TMP_PATH};
@@ -24,6 +25,8 @@ use crate::memory::budget::Reservation;
 
 const TMP_BYTES_DEFAULT: u64 = 64 << 20;
 const TMP_DIR: &str = "tmp";
+/// The path at which a worker from source sees its files.
+pub(crate) const SOURCE_PATH: &str = "/app";
 
 /// Files and directories that an instance may have open, as macOS allows a process by default.
 const OPEN_MAX: usize = 256;
@@ -88,18 +91,27 @@ impl AgentFiles {
         self.mounts.len() + usize::from(self.has_tmp()) + usize::from(self.needs_root())
     }
 
+    /// Unpacks a worker's source, unless another deployment has.
+    pub(crate) async fn unpack(&self, archive: Bytes) -> Result<Arc<Unpacked>, FileError> {
+        let (store, digest) = (Arc::clone(&self.store), Digest::of(&archive));
+        let unpack = move || store.find(digest).map_or_else(|| store.unpack(digest, &archive), Ok);
+        tokio::task::spawn_blocking(unpack).await.map_err(io::Error::from)?
+    }
+
     /// Prepares the directories of a new instance.
     pub(crate) async fn open(
         self: &Arc<Self>,
         may_write: bool,
+        source: Option<Arc<Unpacked>>,
     ) -> Result<InstanceFiles, FileError> {
         let mut files = InstanceFiles {
             agent: Arc::clone(self),
+            source,
             quota: None,
             open: Vec::new(),
             descriptors: self.store.descriptors(),
         };
-        if !files.descriptors.resize(self.preopen_count()) {
+        if !files.descriptors.resize(files.preopen_count()) {
             return Err(FileError::NoDescriptors);
         }
 
@@ -164,6 +176,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 /// The files of one instance.
 pub(crate) struct InstanceFiles {
     agent: Arc<AgentFiles>,
+    source: Option<Arc<Unpacked>>,
     /// `None` if the instance can write nowhere.
     quota: Option<SharedQuota>,
     /// A stream keeps its file open after the descriptor is gone.
@@ -172,6 +185,10 @@ pub(crate) struct InstanceFiles {
 }
 
 impl InstanceFiles {
+    fn preopen_count(&self) -> usize {
+        self.agent.preopen_count() + usize::from(self.source.is_some())
+    }
+
     /// Adds the mounts, `/tmp` and `/`. Go takes the first directory as its working directory.
     pub(crate) fn preopen(&self, context: &mut WasiCtxBuilder) -> wasmtime::Result<()> {
         let scratch: Option<PathBuf> = self.quota.as_ref().map(|it| it.lock().dir().path().into());
@@ -184,6 +201,9 @@ impl InstanceFiles {
                 }
                 None => context.preopened_dir(content.dir.path(), path, FsPerms::ReadOnly),
             }?;
+        }
+        if let Some(source) = &self.source {
+            context.preopened_dir(source.dir.path(), SOURCE_PATH, FsPerms::ReadOnly)?;
         }
         if let Some(dir) = scratch.filter(|_dir| self.agent.has_tmp()) {
             context.preopened_dir(dir.join(TMP_DIR), TMP_PATH, FsPerms::ReadWrite)?;
@@ -205,7 +225,7 @@ impl InstanceFiles {
             return Err(FileError::TooManyOpen(OPEN_MAX));
         }
 
-        let held = self.open.len().max(self.agent.preopen_count());
+        let held = self.open.len().max(self.preopen_count());
         if self.descriptors.resize(held + 1) { Ok(()) } else { Err(FileError::NoDescriptors) }
     }
 
@@ -214,7 +234,7 @@ impl InstanceFiles {
     pub(crate) fn settle(&mut self) -> bool {
         self.open.retain(|file| file.strong_count() > 0);
         self.open.len() <= OPEN_MAX / 4
-            && self.descriptors.resize(self.open.len().max(self.agent.preopen_count()))
+            && self.descriptors.resize(self.open.len().max(self.preopen_count()))
             && self.quota.as_ref().is_none_or(|quota| quota.lock().settle())
     }
 

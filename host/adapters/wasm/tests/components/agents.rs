@@ -355,15 +355,16 @@ async fn rng_is_seeded_per_instance() {
 }
 
 #[tokio::test]
-async fn oversized_result_is_rejected() {
-    let big = "(drop (memory.grow (i32.const 20))) (call $inline (i32.const 0) (i32.const 70000))";
+async fn large_result_is_returned_and_an_oversized_reply_is_rejected() {
+    let big =
+        "(drop (memory.grow (i32.const 20))) (call $inline (i32.const 0) (i32.const 1100000))";
     let (mut agent, _node) = start(AgentLimits::hot(), &agent(&[], big));
-    assert!(
-        agent.handle(work("x")).await.is_ok(),
-        "a call's reply may be larger than a task's result"
-    );
-    let refused = agent.handle(Work { kind: WorkKind::Task, ..work("x") }).await.unwrap_err();
-    assert!(refused.to_string().contains("65536"), "{refused}");
+
+    let result = agent.handle(Work { kind: WorkKind::Task, ..work("x") }).await.unwrap();
+    assert!(matches!(result, Payload::Inline(bytes) if bytes.len() == 1_100_000));
+
+    let refused = agent.handle(work("x")).await.unwrap_err();
+    assert!(refused.to_string().contains("1048576"), "{refused}");
     assert_eq!(agent.instantiations(), 1, "the instance survives");
 }
 

@@ -5,8 +5,10 @@
 use futures::future::join_all;
 use quorate_types::agent_log::{AgentLogs, LOG_LINES_MAX, LogQuery};
 use quorate_types::deployment::{
-    DeploymentName, DeploymentRequest, DeploymentSpec, DeploymentView, Deployments, Replicas,
+    CheckedComponent, DeploymentDetail, DeploymentName, DeploymentRequest, DeploymentSpec,
+    DeploymentView, Deployments, Replicas,
 };
+use quorate_types::feature_level::FEATURE_LEVEL_SOURCE;
 use quorate_types::http::agreed_namespace;
 use quorate_types::plugin::Version;
 use quorate_types::service::{Consistency, op};
@@ -89,11 +91,32 @@ pub(crate) async fn list(input: &Input) -> ApiResult<Json<Deployments>> {
     Ok(Json(Deployments { deployments, stale: consistency == Consistency::Stale }))
 }
 
-pub(crate) async fn one(input: &Input) -> ApiResult<Json<DeploymentView>> {
-    Ok(Json(read(input, input.params.consistency()?).await?))
+pub(crate) async fn one(input: &Input) -> ApiResult<Json<DeploymentDetail>> {
+    let consistency = input.params.consistency()?;
+    let view = read(input, consistency).await?;
+
+    // Only the leader counts the runs, and a stale read must work without one.
+    let mut kept = Vec::new();
+    if consistency != Consistency::Stale && input.api.node.feature_level() >= FEATURE_LEVEL_SOURCE {
+        kept = input.request(op::kept_versions(name_of(input))).await?;
+    }
+    Ok(Json(DeploymentDetail::new(view, kept)))
 }
 
 pub(crate) async fn deploy(input: &Input) -> ApiResult<Json<DeploymentView>> {
+    let (digest, spec) = component_of(input).await?;
+    let request = DeploymentRequest::Deploy(name_of(input), digest, Box::new(spec));
+    change(input, request, input.deadline_or(DEPLOY_MS_DEFAULT)).await
+}
+
+pub(crate) async fn check(input: &Input) -> ApiResult<Json<CheckedComponent>> {
+    let (digest, spec) = component_of(input).await?;
+    let request = op::check_deployment(name_of(input), digest, Box::new(spec));
+    Ok(Json(input.api.request(request, input.deadline_or(DEPLOY_MS_DEFAULT)).await?))
+}
+
+/// Reads the component and the settings from the body.
+async fn component_of(input: &Input) -> Result<(Digest, DeploymentSpec), ApiError> {
     let DeployBody { source, spec } = DeployBody::parse(input, &input.json_bytes().await?)?;
     let Source { namespace, plugin, digest } = source;
     agreed_namespace(Some(&input.namespace()), namespace)?;
@@ -110,9 +133,7 @@ pub(crate) async fn deploy(input: &Input) -> ApiResult<Json<DeploymentView>> {
         }
     };
     input.audit("digest", digest.short());
-
-    let request = DeploymentRequest::Deploy(name_of(input), digest, Box::new(spec));
-    change(input, request, input.deadline_or(DEPLOY_MS_DEFAULT)).await
+    Ok((digest, spec))
 }
 
 /// A token that is limited to namespaces cannot use the council, so its agents must not either.

@@ -7,10 +7,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use indicatif::HumanBytes;
 use quorate_client::{ClientError, PolicySource};
-use quorate_node::{Grant, World, builtin};
+use quorate_node::source::Source;
+use quorate_node::{Grant, World, builtin, program_name};
 use quorate_types::Digest;
 use quorate_types::deployment::{
-    DeploymentName, DeploymentSpec, DeploymentState, DeploymentView, Replicas,
+    DeploymentDetail, DeploymentName, DeploymentSpec, DeploymentState, DeploymentView, KeptVersion,
+    Replicas,
 };
 use quorate_types::problem::ProblemKind;
 use quorate_types::routing::check_agent_labels;
@@ -18,6 +20,7 @@ use quorate_types::secret::check_variables;
 use quorate_types::service::Consistency;
 use serde_json::json;
 
+use super::source::apply_options;
 use super::{check_is_agent, declared_name, instance, not_a_component};
 use crate::args::deploy::{DeployArgs, DeploymentCommand, ScaleArgs};
 use crate::args::strings::{Label, Setting, to_strings};
@@ -28,7 +31,11 @@ use crate::deadline;
 use crate::exit::{Exit, fatal};
 use crate::output::{Table, comma_list, notice, quote, warn};
 use crate::plugin::PluginRef;
+use crate::plugin::source::is_source;
 
+const CHECKING: &str = "note: waiting for the leader to compile and check the component";
+/// A component of this size compiles in a second or two.
+const COMPILED_HERE_BYTES_MAX: usize = 2 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The delay before a command first says what it waits for, and between such notes.
 const NOTE_INTERVAL: Duration = Duration::from_secs(2);
@@ -55,8 +62,8 @@ impl Session<'_> {
                 self.output.emit(&done, |_| format!("deployment `{name}` {state}"))
             }
             DeploymentCommand::Deployments { name: Some(name), stale } => {
-                let view = self.client.deployment(&id(name), consistency(*stale)).await?;
-                self.output.item(&view, fields)
+                let detail = self.client.deployment_detail(&id(name), consistency(*stale)).await?;
+                self.output.item(&detail, fields)
             }
             DeploymentCommand::Deployments { name: None, stale } => {
                 let namespace = self.global.given_namespace();
@@ -73,20 +80,48 @@ impl Session<'_> {
             crate::commands::upload(&self.client, archive).await?;
         }
 
-        let id = |name: &str| DeploymentName::new(self.global.namespace(), name);
-        let hint = async { notice("note: waiting for the leader to check the component") };
+        if is_source(Path::new(&*args.component)) {
+            return self.deploy_source(args, spec).await;
+        }
+        if args.watch {
+            let message = "--watch needs a worker's source file, such as worker.py".to_owned();
+            return Err(fatal(Exit::Usage, message, "for a plugin: quorate dev --plugin DIR"));
+        }
+
         // The node looks a release up, because a token for one namespace cannot list the plugins.
         let release = args.component.parse().ok().filter(|_| !Path::new(&*args.component).exists());
-        let (before, view) = if let Some(PluginRef { name, version }) = release {
-            let id = id(args.name.as_deref().unwrap_or(&name));
-            let before = prior_state(self.client.deployment(&id, Consistency::Linearizable).await)?;
-            (before, with_hint(self.client.deploy_release(&id, &name, version, &spec), hint).await?)
-        } else {
-            let (name, digest) = self.store(&args.component, args.name.as_deref()).await?;
-            let id = id(&name);
-            let before = prior_state(self.client.deployment(&id, Consistency::Linearizable).await)?;
-            (before, with_hint(self.client.deploy(&id, digest, &spec), hint).await?)
+        let Some(PluginRef { name, version }) = release else {
+            let (name, digest) = self.store(args, &mut spec).await?;
+            return self.deploy_blob(&name, digest, &spec, args.no_wait).await;
         };
+        let id =
+            DeploymentName::new(self.global.namespace(), args.name.as_deref().unwrap_or(&name));
+        let request = self.client.deploy_release(&id, &name, version, &spec);
+        self.commit(&id, &spec, request, args.no_wait).await
+    }
+
+    pub(super) async fn deploy_blob(
+        &self,
+        name: &str,
+        digest: Digest,
+        spec: &DeploymentSpec,
+        no_wait: bool,
+    ) -> anyhow::Result<()> {
+        let id = DeploymentName::new(self.global.namespace(), name);
+        self.commit(&id, spec, self.client.deploy(&id, digest, spec), no_wait).await
+    }
+
+    /// Sends a deployment's `request`, and says what it has changed.
+    async fn commit(
+        &self,
+        id: &DeploymentName,
+        spec: &DeploymentSpec,
+        request: impl Future<Output = Result<DeploymentView, ClientError>>,
+        no_wait: bool,
+    ) -> anyhow::Result<()> {
+        let before = prior_state(self.client.deployment(id, Consistency::Linearizable).await)?;
+        let view = with_hint(request, async { notice(CHECKING) }).await?;
+
         if let Ok(before) = before {
             print_changes(&before, &view);
         }
@@ -96,13 +131,18 @@ impl Session<'_> {
                  ignores; upgrade all nodes, and deploy again",
             );
         }
-        self.finish(view, args.no_wait).await
+        self.finish(view, no_wait).await
     }
 
     /// Makes sure that the cluster stores a component. Returns the deployment's name and the blob.
-    async fn store(&self, component: &str, name: Option<&str>) -> anyhow::Result<(String, Digest)> {
+    async fn store(
+        &self,
+        args: &DeployArgs,
+        spec: &mut DeploymentSpec,
+    ) -> anyhow::Result<(String, Digest)> {
+        let (component, name) = (&*args.component, args.name.as_deref());
         let shipped = builtin::find(component).filter(|found| found.world == World::Agent);
-        let (bytes, name) = match (shipped, name.map(str::to_owned)) {
+        let (bytes, mut name) = match (shipped, name.map(str::to_owned)) {
             (Some(found), name) => {
                 (Bytes::from_static(found.bytes), name.or_else(|| Some(found.name.to_owned())))
             }
@@ -113,8 +153,25 @@ impl Session<'_> {
             },
         };
         check_is_agent(component, &bytes)?;
-        let name = name.map_or_else(|| declared_name(component, &bytes), Ok)?;
-        Ok((name, crate::commands::upload(&self.client, bytes).await?.sha256))
+        apply_options(&bytes, args, spec);
+        let has_source = Source::read(&bytes).is_ok_and(|source| source.is_some());
+        if name.is_none() && (has_source || bytes.len() <= COMPILED_HERE_BYTES_MAX) {
+            name = Some(declared_name(component, &bytes)?);
+        }
+        let digest = crate::commands::upload(&self.client, bytes.clone()).await?.sha256;
+        if let Some(name) = name {
+            return Ok((name, digest));
+        }
+
+        // Only running a component reveals its name, and the leader has to compile it anyway.
+        let file = crate::plugin::project::try_component_of(component.into())?;
+        let id = DeploymentName::new(self.global.namespace(), &program_name(&bytes, &file));
+        let check = self.client.check_deployment(&id, digest, spec);
+        match with_hint(check, async { notice(CHECKING) }).await {
+            Ok(checked) => Ok((checked.plugin, digest)),
+            // An earlier release lacks the route. Any other error comes again with the deployment.
+            Err(_) => Ok((declared_name(component, &bytes)?, digest)),
+        }
     }
 
     async fn finish(&self, view: DeploymentView, no_wait: bool) -> anyhow::Result<()> {
@@ -249,7 +306,7 @@ fn spec_of(args: &DeployArgs) -> anyhow::Result<DeploymentSpec> {
         if args.every_node { Replicas::EveryNode } else { Replicas::Count(args.replicas) };
     let mut spec = DeploymentSpec::new(replicas);
     (spec.on, spec.slots, spec.weight, spec.fresh) =
-        (on, args.concurrency, args.weight, args.fresh);
+        (on, args.concurrency.unwrap_or(1), args.weight.unwrap_or(1), args.fresh);
     spec.capabilities =
         (!args.capabilities.is_empty()).then(|| to_strings(&args.capabilities).into());
     spec.grants = (args.no_grants || !args.grants.is_empty()).then_some(grants);
@@ -365,11 +422,14 @@ fn rows(deployments: &[DeploymentView]) -> Table {
     table
 }
 
-fn fields(view: &DeploymentView) -> Table {
+fn fields(DeploymentDetail { view, kept_versions, .. }: &DeploymentDetail) -> Table {
     let mut table = Table::fields();
     table.field("name", &view.name);
     table.field("namespace", &view.namespace);
     table.field("plugin", plugin_text(view));
+    for KeptVersion { digest, runs, .. } in kept_versions {
+        table.field("kept version", format!("{}, unfinished runs: {runs}", digest.short()));
+    }
     table.field("state", view.state);
     view.reason.iter().for_each(|reason| table.field("reason", reason));
     let [(name, replicas), rest @ ..] = settings(&view.spec);

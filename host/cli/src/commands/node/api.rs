@@ -11,6 +11,7 @@ use quorate_api::{ApiOptions, Secret, ServeError, Startup, Tls, serve_starting};
 use quorate_node::{Certificates, Credentials, NodeConfig, PemPair, RetiredSecrets, StartupState};
 use quorate_types::NodeService;
 use quorate_types::doctor::Resources;
+use quorate_types::http_egress::LocalApi;
 use quorate_types::jwt::JwtVerifier;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpListener;
@@ -57,6 +58,7 @@ pub(super) struct ApiServer {
     drain: watch::Sender<()>,
     passthrough_connections: watch::Sender<()>,
     served: JoinHandle<Result<(), ServeError>>,
+    options: ApiOptions,
     token: Secret,
     jwt: Option<Arc<dyn JwtVerifier>>,
     renewal: Option<(Arc<Mutex<Renewal>>, JoinSet<()>)>,
@@ -119,13 +121,14 @@ impl ApiServer {
             closing.await.ok();
         });
         let listener = TcpListener::from_std(listener)?;
-        let served = tokio::spawn(serve_starting(listener, startup, options, stopped));
+        let served = tokio::spawn(serve_starting(listener, startup, options.clone(), stopped));
         Ok(Self {
             node: Some(node),
             close,
             drain,
             passthrough_connections,
             served,
+            options,
             token,
             jwt,
             renewal,
@@ -159,6 +162,11 @@ impl ApiServer {
         self.token.check_with(move |secret| retired.contains(secret));
         // A server that has failed reports its error when it is closed.
         self.node.take().and_then(|node| node.send(service).ok());
+    }
+
+    /// Creates the API of the workers that the node hosts.
+    pub(super) fn local(&self, node: Arc<dyn NodeService>) -> anyhow::Result<Arc<dyn LocalApi>> {
+        Ok(quorate_api::local(node, self.options.clone())?)
     }
 
     /// Completes when every connection that has carried `/v1/http` is closed.

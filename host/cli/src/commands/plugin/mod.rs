@@ -25,6 +25,7 @@ use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
 use crate::output::{Output, Table, notice, quote, warn};
 use crate::plugin::project::Project;
+use crate::plugin::source;
 use crate::plugin::{PluginRef, build, read};
 pub(crate) use check::answer;
 
@@ -44,7 +45,11 @@ pub(crate) fn run(
     match cmd {
         PluginCommand::New(args) => create(args, output),
         PluginCommand::Build(DirArgs { dir }) => {
-            let file = build::build(dir, &Project::read(dir)?)?;
+            let file = if source::is_source(dir) {
+                build_source(dir)?
+            } else {
+                build::build(dir, &Project::read(dir)?)?
+            };
             let component = read(&file)?;
             let built =
                 BuildReport { bytes: component.len(), digest: Digest::of(&component), file };
@@ -129,6 +134,15 @@ async fn run_online(cmd: &PluginCommand, client: &Client, output: Output) -> any
         | PluginCommand::Inspect(_) => unreachable!("these subcommands run offline"),
     };
     catalog::change(client, &change, output).await
+}
+
+/// Writes the component of a worker beside its source, for example in order to sign it.
+fn build_source(entry: &Path) -> anyhow::Result<PathBuf> {
+    let built = source::Worker::new(entry, None).build()?;
+    let file = entry.with_extension("wasm");
+    std::fs::write(&file, built.component)
+        .with_context(|| format!("cannot write {}", file.display()))?;
+    Ok(file)
 }
 
 /// Warns of a flag that is for the other kind of component.

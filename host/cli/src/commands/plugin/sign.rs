@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use quorate_node::conformance::{agent_name, world_of};
+use quorate_node::source::Source;
 use quorate_node::{Class, ComponentInfo, Grant};
 use quorate_types::Digest;
 use quorate_types::plugin::Manifest;
@@ -55,7 +56,9 @@ fn required_grants(component: &[u8]) -> BTreeSet<String> {
 fn optional_grants(component: &[u8], world: &str) -> BTreeSet<String> {
     let outline = ComponentInfo::read(component).ok().filter(|_outline| world == "agent");
     let imports = outline.map(|outline| outline.imports).unwrap_or_default();
-    let grants = imports.iter().flat_map(|import| Grant::of_wasi_import(import));
+    let is_source = Source::read(component).is_ok_and(|source| source.is_some());
+    let of_source = if is_source { &Grant::OF_SOURCE[..] } else { &[] };
+    let grants = imports.iter().flat_map(|import| Grant::of_wasi_import(import)).chain(of_source);
     grants.map(|grant| grant.name().to_owned()).collect()
 }
 

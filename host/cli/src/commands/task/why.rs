@@ -29,12 +29,15 @@ struct Explanation {
     /// The warning of a replay that began new work without asking for a recorded step.
     #[serde(skip_serializing_if = "Option::is_none")]
     diverged: Option<String>,
+    /// The warning of a component that has run steps at once.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    overlap: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     run: Option<RunView>,
 }
 
-fn divergence(journal: &[JournalEntry]) -> Option<String> {
-    let found = journal.iter().find(|entry| entry.name == note::DIVERGED)?;
+fn warning(journal: &[JournalEntry], note: &str) -> Option<String> {
+    let found = journal.iter().find(|entry| entry.name == note)?;
     let Some(Payload::Inline(message)) = &found.value else { return None };
     serde_json::from_slice(message).ok()
 }
@@ -111,13 +114,14 @@ impl Session<'_> {
         if u32::try_from(response.why.history.decisions.len()) == Ok(DECISIONS_MAX) {
             first += task.attempts.saturating_sub(DECISIONS_MAX);
         }
-        let diverged = divergence(&journal);
+        let diverged = warning(&journal, note::DIVERGED);
+        let overlap = warning(&journal, note::OVERLAP);
         self.output.item(
-            &Explanation { response, signals, diverged, run: found.run },
+            &Explanation { response, signals, diverged, overlap, run: found.run },
             |explanation| {
                 let mut rows = table(&explanation.response.why, explanation.run.as_ref(), first);
                 explanation.signals.add_notes(&mut rows);
-                if let Some(message) = &explanation.diverged {
+                for message in explanation.diverged.iter().chain(&explanation.overlap) {
                     rows.note(format!("warning: {message}"));
                 }
                 rows

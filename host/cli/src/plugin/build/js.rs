@@ -16,10 +16,17 @@ use crate::plugin::tools::{
 };
 
 /// The runtime files that only [`Engine::StarlingMonkey`] needs.
-const STARLINGMONKEY_RUNTIME: [(&str, &str); 3] = [
+pub(in crate::plugin) const STARLINGMONKEY_RUNTIME: [(&str, &str); 7] = [
     ("agent.js", include_str!("../../../../../plugins/runtime/js/starlingmonkey/agent.js")),
+    ("bodies.js", include_str!("../../../../../plugins/runtime/js/starlingmonkey/bodies.js")),
+    (
+        "event-loop.js",
+        include_str!("../../../../../plugins/runtime/js/starlingmonkey/event-loop.js"),
+    ),
+    ("exchange.js", include_str!("../../../../../plugins/runtime/js/starlingmonkey/exchange.js")),
     ("fetch.js", include_str!("../../../../../plugins/runtime/js/starlingmonkey/fetch.js")),
     ("globals.js", include_str!("../../../../../plugins/runtime/js/starlingmonkey/globals.js")),
+    ("http.wit", crate::plugin::templates::HTTP_WORLD),
 ];
 
 /// The `quorate` object of a project's `package.json`.
@@ -109,7 +116,7 @@ pub(super) fn test(dir: &Path) -> anyhow::Result<()> {
     run(program("node").arg("--test").current_dir(dir))
 }
 
-fn install_packages(dir: &Path) -> anyhow::Result<()> {
+pub(in crate::plugin) fn install_packages(dir: &Path) -> anyhow::Result<()> {
     let Ok(manifest) = fs::read(dir.join("package.json")) else { return Ok(()) };
     // npm explains what is wrong with an invalid manifest.
     let has_none = serde_json::from_slice::<Value>(&manifest)

@@ -7,7 +7,7 @@ use std::{env, fs};
 use anyhow::Context as _;
 use quorate_node::WitWorld;
 
-use super::{HTTP_WIT, add_http_world, imports_http, install_if_changed, read, remove_dir, write};
+use super::{HTTP_WIT, add_http_world, install_if_changed, read, remove_dir, write};
 use crate::plugin::project::{Project, World};
 use crate::plugin::tools::{COMPONENTIZE_PY, program, run};
 
@@ -19,7 +19,11 @@ const COMBINED_WIT: &str = "target/combined.wit";
 /// The version of the interpreter that componentize-py embeds.
 const PYTHON_VERSION: &str = "3.14";
 
-pub(super) fn build(dir: &Path, project: &Project) -> anyhow::Result<()> {
+pub(super) fn build(
+    dir: &Path,
+    project: &Project,
+    needs_http: fn(&WitWorld) -> bool,
+) -> anyhow::Result<()> {
     let tool = COMPONENTIZE_PY.install_dir()?;
     let paths = [".", "target/runtime"].into_iter().chain(install_packages(dir)?);
     let entry = match project.world {
@@ -28,7 +32,7 @@ pub(super) fn build(dir: &Path, project: &Project) -> anyhow::Result<()> {
     };
     run(program(tool.join("bin/componentize-py"))
         .args(["--quiet", "--wit-path", "wit"])
-        .args(world_arguments(dir, project.world)?)
+        .args(world_arguments(dir, project.world, needs_http)?)
         .args(["componentize", entry, "--output", &project.component()])
         .args(paths.flat_map(|path| ["--python-path", path]))
         .env("PYTHONPATH", tool)
@@ -36,11 +40,15 @@ pub(super) fn build(dir: &Path, project: &Project) -> anyhow::Result<()> {
 }
 
 /// Selects the project's world, with `wasi:http` added if the agent may send requests.
-fn world_arguments(dir: &Path, world: World) -> anyhow::Result<Vec<String>> {
+fn world_arguments(
+    dir: &Path,
+    world: World,
+    needs_http: fn(&WitWorld) -> bool,
+) -> anyhow::Result<Vec<String>> {
     let unchanged = vec![format!("--world={}", world.wit())];
     // componentize-py explains what is wrong with an invalid world.
     let own = WitWorld::read(&dir.join("wit"), world.wit());
-    let Some(own) = own.ok().filter(imports_http) else { return Ok(unchanged) };
+    let Some(own) = own.ok().filter(needs_http) else { return Ok(unchanged) };
     let added = add_http_world(dir)?.interfaces();
 
     // componentize-py renames the modules of interfaces that share a name. A project that imports
@@ -104,7 +112,7 @@ pub(super) fn test(dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Returns the folder of the packages, if the project has any.
-fn install_packages(dir: &Path) -> anyhow::Result<Option<&'static str>> {
+pub(in crate::plugin) fn install_packages(dir: &Path) -> anyhow::Result<Option<&'static str>> {
     if !dir.join(REQUIREMENTS).exists() {
         return Ok(None);
     }

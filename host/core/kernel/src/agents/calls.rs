@@ -145,7 +145,7 @@ impl Budget {
     }
 }
 
-/// What the status of a response says about its agent.
+/// The meaning of a response's status for its agent's load sample.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum StatusClass {
     /// A status below 400, or a call that has no status.

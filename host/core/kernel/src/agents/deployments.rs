@@ -4,6 +4,7 @@
 //! nodes that get replicas check it again by their own config.
 
 mod replicas;
+mod unused_versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,10 +13,14 @@ use quorate_ledger::{
     DeploymentCommand, NewDeployment, PlacementInputs, SystemCommand, check_deployment,
 };
 use quorate_types::agent_log::LogLine;
-use quorate_types::deployment::{DeploymentName, DeploymentRequest, DeploymentSpec};
+use quorate_types::deployment::{
+    CheckedComponent, DeploymentName, DeploymentRequest, DeploymentSpec,
+};
+use quorate_types::feature_level::FEATURE_LEVEL_SOURCE;
 use quorate_types::{Digest, GroupId, Reply, RequestError, Time};
 
 use self::replicas::Replicas;
+use self::unused_versions::Collector;
 use super::hosted::HostedAgents;
 use crate::context::{Ctx, needs_upgrade};
 use crate::hosting::DeploymentLoad;
@@ -36,6 +41,8 @@ struct Check {
     id: DeploymentName,
     digest: Digest,
     spec: DeploymentSpec,
+    /// Whether a component that passes is deployed, or only described.
+    deploys: bool,
 }
 
 #[derive(Debug, Default)]
@@ -46,16 +53,23 @@ pub(crate) struct Deployments {
     planned: Option<(PlacementInputs, Time)>,
     plan_at: Option<Time>,
     replicas: Replicas,
+    collector: Collector,
 }
 
 impl Deployments {
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.plan_at.into_iter().chain(self.replicas.poll_timeout()).min()
+        let timeouts = [self.plan_at, self.replicas.poll_timeout(), self.collector.poll_timeout()];
+        timeouts.into_iter().flatten().min()
     }
 
     pub(super) fn tick(&mut self, cx: &mut Ctx<'_>, hosted: &mut HostedAgents) {
         self.plan(cx);
         self.replicas.tick(cx, hosted);
+        self.collector.tick(cx);
+    }
+
+    pub(super) fn on_barrier(&mut self, cx: &mut Ctx<'_>, has_passed: bool) {
+        self.collector.on_barrier(cx, has_passed);
     }
 
     /// Forgets this node's replicas. Those that stay placed here are added again.
@@ -73,17 +87,21 @@ impl Deployments {
             return cx.reject(id, needs_upgrade("this deployment"));
         }
         let system = cx.view.system();
+        let deploys = matches!(request, DeploymentRequest::Deploy(..));
         let command = match request {
-            DeploymentRequest::Deploy(name, digest, spec) => {
-                return self.check(
-                    cx,
-                    id,
-                    Check { request: Some(id), id: name, digest, spec: *spec },
-                );
+            DeploymentRequest::Deploy(name, digest, spec)
+            | DeploymentRequest::Check(name, digest, spec) => {
+                let check = Check { request: Some(id), id: name, digest, spec: *spec, deploys };
+                return self.check(cx, id, check);
             }
             DeploymentRequest::Scale(name, replicas) => DeploymentCommand::Scale(name, replicas),
             DeploymentRequest::Undeploy(name) => DeploymentCommand::Undeploy(name),
             DeploymentRequest::Report(name, report) => DeploymentCommand::Report(name, report),
+            DeploymentRequest::ReportVersions(report) => DeploymentCommand::SetVersions(report),
+            DeploymentRequest::KeptVersions(name) => {
+                let kept = system.deployment(&name).map(|record| cx.view.kept_versions(record));
+                return cx.reply(id, Reply::KeptVersions(kept.unwrap_or_default()));
+            }
             DeploymentRequest::List(namespace, _consistency) => {
                 let views = system.deployment_views(namespace.as_deref());
                 return cx.reply(id, Reply::Deployments(views));
@@ -120,7 +138,8 @@ impl Deployments {
         // The component that a deployment already runs is no downgrade, whatever came after it.
         let deployed = cx.view.system().deployment(&check.id);
         let is_new = deployed.is_none_or(|deployment| deployment.digest != check.digest);
-        let load = DeploymentLoad { key: None, id: check.id.clone(), spec: check.spec.clone() };
+        let (id, spec) = (check.id.clone(), check.spec.clone());
+        let load = DeploymentLoad { key: None, id, spec, kept: None, secrets: None }.for_trial(cx);
         let preparation = Preparation {
             dry_run: is_new.then(DryRun::default),
             ..preparation(cx, check.digest, load)
@@ -135,18 +154,30 @@ impl Deployments {
         ticket: Ticket,
         result: Result<PreparedComponent, PreparationError>,
     ) {
-        let Some(Check { request, id, digest, spec }) = self.checks.remove(&ticket) else {
+        let Some(Check { request, id, digest, spec, deploys }) = self.checks.remove(&ticket) else {
             return self.replicas.on_loaded(cx, hosted, ticket, result);
         };
         let Some(request) = request else { return };
         let command = match result {
-            Ok(PreparedComponent { origin, name: plugin, .. }) => {
+            Ok(PreparedComponent { name, capabilities, .. }) if !deploys => {
+                let checked = CheckedComponent::new(name, capabilities);
+                return cx.reply(request, Reply::CheckedComponent(checked));
+            }
+            Err(PreparationError::Denied(reason)) if !deploys => {
+                return cx.reject(request, RequestError::Denied(reason));
+            }
+            Ok(PreparedComponent { origin, name: plugin, sources, .. }) => {
+                let from_source = !sources.is_empty();
+                if from_source && !cx.supports(FEATURE_LEVEL_SOURCE) {
+                    return cx.reject(request, needs_upgrade("a deployment from source"));
+                }
                 DeploymentCommand::Deploy(Box::new(NewDeployment {
                     id,
                     plugin,
                     digest,
                     origin,
                     spec,
+                    from_source,
                 }))
             }
             Err(PreparationError::Denied(reason)) => DeploymentCommand::Deny(id, reason),
@@ -187,6 +218,7 @@ impl Deployments {
             return;
         }
         self.planned = Some((system.placement_inputs(), now));
+        self.collector.on_change(cx);
         let has_leases = |agent| cx.view.leases_count(agent) > 0;
         let placements = system.placements(cx.ledger_time(GroupId::SYSTEM), has_leases);
         if !placements.is_empty() || system.has_moving_replicas() {

@@ -6,12 +6,13 @@ mod calls;
 mod lifecycle;
 mod metrics;
 mod running_tasks;
+mod sources;
 mod supervision;
 mod table;
 mod tasks;
 mod versions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_ledger::REPLICA_STOPPED;
@@ -52,6 +53,8 @@ pub(crate) struct HostedAgents {
     metrics: MetricReports,
     last_work: u64,
     replicas: BTreeMap<usize, LocalAgent>,
+    /// Replicas from source whose swarms have changed since they registered, until the log knows.
+    unreported_swarms: BTreeSet<usize>,
     /// Replicas that get no new work, and the time from which each may stop.
     stopping: BTreeMap<usize, Time>,
     stop_at: Option<Time>,
@@ -248,14 +251,24 @@ impl HostedAgents {
         local: LocalAgent,
         version: Digest,
     ) {
-        let logged = |it: &LocalAgent| (it.slots, it.standby_for.clone(), it.swarms.clone());
-        let (spec, weight) = (logged(&local), local.weight);
+        let needs_registration = self.replicas.get(&index).is_some_and(|old| {
+            // A worker's source may change these at any save, so its node reports them instead.
+            let is_reported = !old.profile.sources.is_empty() && !local.profile.sources.is_empty();
+            old.standby_for != local.standby_for
+                || !is_reported && (old.slots, &old.swarms) != (local.slots, &local.swarms)
+        });
+        if self.replicas.get(&index).is_some_and(|old| old.swarms != local.swarms)
+            && !needs_registration
+        {
+            self.unreported_swarms.insert(index);
+        }
+
+        let weight = local.weight;
         let previous = self.versions.set(cx.config, index, version, local.capabilities.clone());
         self.table.set_slots(index, local.slots);
-        let has_changed =
-            self.replicas.insert(index, local).is_some_and(|old| logged(&old) != spec);
+        self.replicas.insert(index, local);
         // The new revision may fix the crashes, so a suspension ends.
-        if self.lifecycle.resume(index) || has_changed {
+        if self.lifecycle.resume(index) || needs_registration {
             self.table.unregister(index);
             self.register(cx, index);
         } else if let Some((agent, _incarnation)) = self.table.registration(index) {
@@ -265,17 +278,24 @@ impl HostedAgents {
     }
 
     /// Removes a replica once it is idle.
-    pub(super) fn stop_replica(&mut self, now: Time, index: usize) {
-        if self.replicas.contains_key(&index) {
-            self.stopping.entry(index).or_insert(now + STOP_DELAY);
-            self.stop_at.get_or_insert(now + STOP_DELAY);
+    pub(super) fn stop_replica(&mut self, cx: &mut Ctx<'_>, index: usize) {
+        if !self.replicas.contains_key(&index) {
+            return;
         }
+        if self.runs_replica(index) && self.is_from_source(index) {
+            cx.emit(Effect::Host(Hosting::Drain(index)));
+        }
+
+        let from = cx.now.mono + STOP_DELAY;
+        self.stopping.entry(index).or_insert(from);
+        self.stop_at.get_or_insert(from);
     }
 
     /// Forgets a replica. Its calls finish, and its tasks end with their leases.
     pub(super) fn remove_replica(&mut self, cx: &mut Ctx<'_>, index: usize) {
         if self.replicas.remove(&index).is_some() {
             self.stopping.remove(&index);
+            self.unreported_swarms.remove(&index);
             self.table.remove(index);
             self.lifecycle.remove(index);
             self.versions.remove(index);

@@ -338,7 +338,8 @@ impl Harness {
                     let capabilities =
                         [name.clone()].into_iter().chain(self.extra_capability.clone());
                     let capabilities = CapabilitySet::from(capabilities.collect::<Vec<_>>());
-                    let fit = PreparedComponent { origin: None, name, capabilities };
+                    let fit =
+                        PreparedComponent { name, capabilities, ..PreparedComponent::default() };
                     let result = self.prepare_error.clone().map_or(Ok(fit), Err);
                     inputs.push(Input::Prepared(ticket, digest, result));
                 }

@@ -201,7 +201,10 @@ impl Placement {
         if is_compared && attester.is_none() {
             return pool.close(choice.decided, 0, Outcome::Unused);
         }
+        let tie = shard.run_versions(task.id).tie;
         let profile = cx.view.agent(agent).map(|agent| &agent.profile);
+        let handler = profile.map(|profile| profile.handler(wanted.capabilities.names(), tie));
+        let (version, pauses) = handler.unwrap_or_default();
         let assignment = Assignment {
             task: task.id,
             agent,
@@ -213,8 +216,8 @@ impl Placement {
             load: choice.reading,
             term_ms: lease_ttl_ms(shard, task.id, cx.config.lease_ttl),
             attester,
-            version: profile.and_then(|profile| profile.version.clone()),
-            pauses: profile.is_some_and(|profile| profile.pauses(wanted.capabilities.names())),
+            version: version.map(str::to_owned),
+            pauses,
         };
         trace_assignment(cx, &assignment);
         let slots = if task.alone { capacity } else { 1 };

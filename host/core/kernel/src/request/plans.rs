@@ -155,10 +155,14 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
                 | DeploymentRequest::Get(_, consistency) => {
                     deliver(request).after(consistency, [SYSTEM])
                 }
+                // The runs are counted in the shards, which a worker node does not have.
+                DeploymentRequest::KeptVersions(..) => deliver(request).at(Target::SYSTEM),
                 DeploymentRequest::Logs(node, _) => deliver(request).at(Target::Node(node)),
                 DeploymentRequest::Deploy(..)
+                | DeploymentRequest::Check(..)
                 | DeploymentRequest::Scale(..)
                 | DeploymentRequest::Undeploy(_)
+                | DeploymentRequest::ReportVersions(_)
                 | DeploymentRequest::Report(..) => deliver(request).at(Target::SYSTEM),
             }
         }

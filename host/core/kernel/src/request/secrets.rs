@@ -1,13 +1,15 @@
 //! Requests about secrets. The system group's leader encrypts and decrypts, so servers and worker
 //! nodes take the same path.
 
+use std::collections::BTreeSet;
+
 use quorate_ledger::{Command, Reencrypted, SystemCommand};
 use quorate_signing::secret_cipher::SecretCipher;
 use quorate_types::deployment::DeploymentName;
 use quorate_types::queue::ScopedName;
 use quorate_types::rotation::{SecretId, SecretsInUse};
 use quorate_types::secret::{
-    EncryptedSecret, SecretRequest, SecretValue, Secrets, check_variable_name,
+    EncryptedSecret, SecretRequest, SecretValue, SecretValues, Secrets, check_variable_name,
 };
 use quorate_types::service::Consistency;
 use quorate_types::{GroupId, NodeId, Reply, Request, RequestError};
@@ -90,12 +92,21 @@ fn fetch(cx: &Ctx<'_>, id: &DeploymentName, node: NodeId) -> Answer {
     let Some(deployment) = hosted else {
         return Err(RequestError::Denied(format!("node {node} has no replica of deployment {id}")));
     };
-    let values = deployment.spec.secrets.iter().map(|name| {
-        let id = ScopedName::new(&id.namespace, name);
+    decrypt_all(cx, &id.namespace, &deployment.spec.secrets).map(Reply::SecretValues)
+}
+
+/// The values of a namespace's secrets with these names.
+pub(crate) fn decrypt_all(
+    cx: &Ctx<'_>,
+    namespace: &str,
+    names: &BTreeSet<String>,
+) -> Result<SecretValues, RequestError> {
+    let values = names.iter().map(|name| {
+        let id = ScopedName::new(namespace, name);
         let absent = || RequestError::NotFound(format!("secret `{name}`"));
-        Ok((name.clone(), decrypt(cx, &id, system.secret(&id).ok_or_else(absent)?)?))
+        Ok((name.clone(), decrypt(cx, &id, cx.view.system().secret(&id).ok_or_else(absent)?)?))
     });
-    values.collect::<Result<_, _>>().map(Reply::SecretValues)
+    values.collect()
 }
 
 fn decrypt(

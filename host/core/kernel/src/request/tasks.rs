@@ -139,7 +139,7 @@ pub(super) fn progress(cx: &Ctx<'_>, task: TaskId) -> Plan {
     let agent = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
     let plan = Plan::run(move |requests, cx, id| requests.read_progress(cx, id, task));
     match (agent, cx.config.layout.group_of_task(task)) {
-        (Some(agent), _) if agent.spec.hosted => plan.at(Target::Node(agent.spec.node)),
+        (Some(agent), _) if agent.reports_to_its_node() => plan.at(Target::Node(agent.spec.node)),
         (Some(_external), Some(group)) => plan.at(Target::Leader(group)),
         (None, Some(group))
             if cx.view.shard_of(task).is_some_and(|it| it.is_between_steps(task)) =>

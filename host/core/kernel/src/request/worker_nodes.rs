@@ -89,7 +89,9 @@ impl Requests {
     pub(super) fn read_progress(&mut self, cx: &mut Ctx<'_>, id: PendingId, task: TaskId) {
         let Some(pending) = self.pending.get_mut(id) else { return };
         let holder = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
-        if holder.is_none_or(|agent| !agent.spec.hosted) && pending.target.group().is_some() {
+        if holder.is_none_or(|agent| !agent.reports_to_its_node())
+            && pending.target.group().is_some()
+        {
             return cx.post(ToStreams::Output(id, task, OutputRequest::ReadProgress));
         }
         let holder = holder.map(|agent| agent.spec.node);

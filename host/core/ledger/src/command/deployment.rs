@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use quorate_types::deployment::{DeploymentName, DeploymentSpec, NodeReport, Replicas};
+use quorate_types::deployment::{
+    DeploymentName, DeploymentSpec, NodeReport, ReplicaVersions, Replicas,
+};
 use quorate_types::plugin::PluginOrigin;
 use quorate_types::{Digest, Index, NodeId};
 
@@ -20,6 +22,21 @@ pub struct NewDeployment {
     pub origin: Option<PluginOrigin>,
     /// The placement and the settings.
     pub spec: DeploymentSpec,
+    /// Whether the component holds a worker's source. Requires feature level 27.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub from_source: bool,
+}
+
+/// Earlier versions that a deployment from source no longer needs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UnusedVersions {
+    /// The deployment.
+    pub id: DeploymentName,
+    /// The revision at which they were unused. A later one may have used them again.
+    pub revision: Index,
+    /// The versions' blobs.
+    pub digests: Vec<Digest>,
 }
 
 /// Changes to the replicas of one deployment.
@@ -53,4 +70,8 @@ pub enum DeploymentCommand {
     Report(DeploymentName, NodeReport),
     /// Adds, stops and removes replicas.
     Place(Vec<Placement>),
+    /// Records the versions that a replica serves. Requires feature level 27.
+    SetVersions(ReplicaVersions),
+    /// Drops earlier versions, unless the deployment has changed. Requires feature level 27.
+    Free(UnusedVersions),
 }

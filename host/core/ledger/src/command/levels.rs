@@ -41,9 +41,11 @@ pub(super) fn cluster_level(command: &ClusterCommand) -> u32 {
 }
 
 pub(super) fn deployment_level(command: &DeploymentCommand) -> u32 {
-    use DeploymentCommand::{Deny, Deploy, Place, Report, Scale, Undeploy};
+    use DeploymentCommand::{Deny, Deploy, Free, Place, Report, Scale, SetVersions, Undeploy};
     match command {
+        Deploy(new) if new.from_source => FEATURE_LEVEL_SOURCE,
         Deploy(new) => new.spec.level(),
+        SetVersions(_) | Free(_) => FEATURE_LEVEL_SOURCE,
         Deny(..) | Scale(..) | Undeploy(_) | Report(..) | Place(_) => FEATURE_LEVEL_WORKERS,
     }
 }

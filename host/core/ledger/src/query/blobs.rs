@@ -122,6 +122,7 @@ impl Ledger {
                 .map(|(digest, _version)| digest)
                 .into_iter()
                 .chain([deployment.digest])
+                .chain(deployment.kept.iter().copied())
                 .chain(deployment.spec.mounts.values().map(|mount| mount.digest))
         });
         let held =

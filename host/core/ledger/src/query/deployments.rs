@@ -28,6 +28,13 @@ impl Ledger {
         self.system.tables().deployments.get(id)
     }
 
+    /// The agents of a deployment's replicas that are registered.
+    pub(crate) fn live_replicas<'a>(&'a self, deployment: &Deployment) -> Vec<&'a Agent> {
+        let numbers = deployment.replicas.keys();
+        let agents = numbers.filter_map(|it| deployment.replica_agent(*it, self.system.agents()));
+        agents.filter(|agent| agent.retired.is_none()).collect()
+    }
+
     /// Whether the agent is a replica that is removed once its work has finished.
     pub fn is_stopping_replica(&self, agent: &Agent) -> bool {
         let replica = split_replica_name(&agent.spec.name).and_then(|(name, number)| {

@@ -128,6 +128,9 @@ impl Ledger {
             for (path, mount) in &deployment.spec.mounts {
                 referrers.add(mount.digest, format_args!("the mount `{path}` of deployment {id}"));
             }
+            for blob in &deployment.kept {
+                referrers.add(*blob, format_args!("a kept version of deployment {id}"));
+            }
             if let Some((blob, _version)) = deployment.previous {
                 referrers.add(blob, format_args!("the previous version of deployment {id}"));
             }

@@ -60,7 +60,12 @@ impl Ledger {
                 self.deployment(&DeploymentName::new(&agent.spec.namespace, name))
             });
         match deployment {
-            Some(it) => AgentProfile::new(it.spec.labels.clone(), None, it.spec.passthrough),
+            Some(it) => {
+                let mut profile =
+                    AgentProfile::new(it.spec.labels.clone(), None, it.spec.passthrough);
+                profile.version.clone_from(&agent.profile.version);
+                profile
+            }
             None => agent.profile.clone(),
         }
     }

@@ -21,8 +21,25 @@ pub(crate) fn run_view(shard: &Shard, task: &Task) -> Option<Box<RunView>> {
     (view != RunView::default()).then(|| Box::new(view))
 }
 
+/// The versions of a task's code.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RunVersions<'a> {
+    /// The version of the latest attempt.
+    pub attempt: Option<&'a str>,
+    /// The version that the run stays with.
+    pub tie: Option<&'a str>,
+}
+
 /// Reads of a shard.
 impl Ledger {
+    /// The versions of a task's code. An unknown task has none.
+    pub fn run_versions(&self, task: TaskId) -> RunVersions<'_> {
+        let Some(run) = self.shard.task(task).map(|task| task.run()) else {
+            return RunVersions::default();
+        };
+        RunVersions { attempt: run.version.as_deref(), tie: run.tie.as_deref() }
+    }
+
     /// Whether the shard has a paused run.
     pub fn has_paused_runs(&self) -> bool {
         !self.shard.tasks().runs().paused().is_empty()
@@ -44,16 +61,18 @@ impl Ledger {
     ) -> Vec<Resumption> {
         let mut found = Vec::new();
         for (kind, runs) in self.shard.tasks().runs().paused() {
+            let handler = |agent: &Agent| {
+                let (version, pauses) =
+                    agent.profile.handler(kind.wanted.capabilities.names(), None);
+                (version.map(str::to_owned), pauses)
+            };
             let others = system.agents_for(&kind.wanted).filter(|agent| {
+                let (version, pauses) = handler(agent);
                 // A handler without the option could make the run a dead letter.
-                let is_safe =
-                    !kind.pauses || agent.profile.pauses(kind.wanted.capabilities.names());
-                agent.profile.version != kind.version
-                    && is_safe
-                    && agent.serves(&kind.queue)
-                    && takes_work(agent)
+                let is_safe = !kind.pauses || pauses;
+                version != kind.version && is_safe && agent.serves(&kind.queue) && takes_work(agent)
             });
-            let is_new = |agent: &Agent| !kind.tried.contains(&agent.profile.version);
+            let is_new = |agent: &Agent| !kind.tried.contains(&handler(agent).0);
             let Some(agent) = others.max_by_key(|agent| (is_new(agent), agent.registered)) else {
                 continue;
             };
@@ -65,7 +84,7 @@ impl Ledger {
                 if found.len() == limit {
                     return found;
                 }
-                let version = agent.profile.version.clone();
+                let (version, _pauses) = handler(agent);
                 found.push(Resumption {
                     task: task.id,
                     attempts: task.progress().attempts,
@@ -99,7 +118,8 @@ impl Ledger {
 
 /// Reads of the system group.
 impl Ledger {
-    /// The version that runs with these requirements stay with, if a worker of it can take them.
+    /// The version that runs with these requirements stay with, if a worker of it can take them, or
+    /// if the cluster has its source.
     pub fn held_tie<'a>(
         &self,
         wanted: &'a Requirements,
@@ -112,6 +132,24 @@ impl Ledger {
         let mut agents = self.find_agents(&tags);
         let is_held =
             agents.any(|it| it.serves(&tie.queue) && !self.is_draining(it) && takes_work(it));
-        is_held.then_some(&tie.version)
+        (is_held || self.stores_version(&wanted.namespace, &tie.version)).then_some(&tie.version)
+    }
+
+    /// Whether a deployment from source will run a version again once it has a replica, such as
+    /// after a restart. Its nodes skip a version whose publisher is no longer trusted.
+    fn stores_version(&self, namespace: &str, version: &str) -> bool {
+        let mut deployments = self.deployments().filter(|deployment| {
+            deployment.from_source && !deployment.undeployed && deployment.id.namespace == namespace
+        });
+        deployments.any(|deployment| {
+            let skips_version = |agent: &Agent| {
+                let sources = &agent.profile.sources;
+                sources.first().is_some_and(|newest| newest.digest == deployment.digest)
+                    && sources.iter().all(|source| source.name != version)
+            };
+            let mut digests = deployment.kept.iter().chain([&deployment.digest]);
+            digests.any(|digest| digest.short() == version)
+                && !self.live_replicas(deployment).into_iter().any(skips_version)
+        })
     }
 }

@@ -13,6 +13,7 @@ use quorate_types::plugin::RegistryChange;
 use super::System;
 use super::audit_rules::audit_note;
 use super::context::Ctx;
+use super::deployments::check_sources;
 use super::nodes::Hosts;
 use super::swarms::SwarmReview;
 use super::tables::Tables;
@@ -163,6 +164,7 @@ impl System {
         check_agent(&spec)?;
         check_options(&options)?;
         profile.check_at(cx.level)?;
+        check_sources(&options, &profile.sources)?;
         if let Some(name) =
             profile.pausing.iter().find(|it| !spec.capabilities.names().contains(it))
         {
@@ -200,7 +202,7 @@ impl System {
     fn change_deployments(&mut self, cx: &mut Ctx<'_>, command: DeploymentCommand) -> StepResult {
         let index = cx.at.index;
         let hosts = Hosts { nodes: &self.nodes, members: self.membership.list() };
-        let Tables { secrets, council, registry, deployments, .. } =
+        let Tables { secrets, council, registry, deployments, swarms, .. } =
             Arc::make_mut(&mut self.tables);
 
         match command {
@@ -213,6 +215,10 @@ impl System {
             }
             DeploymentCommand::Undeploy(id) => deployments.undeploy(index, &id, hosts)?,
             DeploymentCommand::Report(id, report) => deployments.record_report(&id, report, hosts),
+            DeploymentCommand::SetVersions(report) => {
+                self.agents.set_versions(cx, report, swarms)?
+            }
+            DeploymentCommand::Free(unused) => deployments.free(&unused, hosts),
             DeploymentCommand::Place(placements) => {
                 for placement in placements {
                     deployments.place(cx, placement, &mut self.agents, hosts);

@@ -185,6 +185,9 @@ fn describe_deployment(command: &DeploymentCommand) -> Option<(&'static str, Str
             ("scale agent", format!("{} to {replicas}", subject(id)))
         }
         DeploymentCommand::Undeploy(id) => ("undeploy agent", subject(id)),
-        DeploymentCommand::Report(..) | DeploymentCommand::Place(_) => return None,
+        DeploymentCommand::Report(..)
+        | DeploymentCommand::Place(_)
+        | DeploymentCommand::SetVersions(_)
+        | DeploymentCommand::Free(_) => return None,
     })
 }

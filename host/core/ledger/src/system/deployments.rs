@@ -9,10 +9,11 @@ use std::sync::Arc;
 
 use quorate_types::agent::{AgentOptions, Registration};
 use quorate_types::deployment::{
-    DeploymentName, DeploymentSpec, LoadStatus, NodeReport, REPLICAS_MAX, Replicas,
-    split_replica_name,
+    DeploymentName, DeploymentSpec, KEPT_VERSIONS_MAX, LoadStatus, NodeReport, REPLICAS_MAX,
+    Replicas, SourceVersion, split_replica_name, too_many_versions,
 };
 use quorate_types::error::legacy::NOT_PLACED;
+use quorate_types::limits::CAPABILITIES_MAX;
 use quorate_types::member::check_labels;
 use quorate_types::plugin::{AGENT_SLOT_PREFIX, Version, agent_slot};
 use quorate_types::queue::ScopedName;
@@ -33,7 +34,7 @@ use super::plugin_registry::Registry;
 use super::records::{Agent, Deployment, Policy, Replica};
 use super::secrets::Secrets;
 use super::table::{Item, Stored, Table};
-use crate::command::{NewDeployment, Placement, RetireAgent};
+use crate::command::{NewDeployment, Placement, RetireAgent, UnusedVersions};
 use crate::limits::{ROLE_AGENTS_MAX, check_agent, check_name};
 use crate::stores::{Store, Usage};
 
@@ -105,6 +106,29 @@ pub fn check_deployment(id: &DeploymentName, spec: &DeploymentSpec) -> Result<()
     check_swarms(&spec.swarms)
 }
 
+/// Validates the versions that an agent says it serves.
+pub(super) fn check_sources(
+    options: &AgentOptions,
+    versions: &[SourceVersion],
+) -> Result<(), RequestError> {
+    let limit = if options.deployment.is_some() { 2 * KEPT_VERSIONS_MAX } else { 0 };
+    let is_valid = |version: &SourceVersion| {
+        let lengths =
+            [version.capabilities.names().len(), version.pausing.len(), version.queues.len()];
+        version.name == version.digest.short() && lengths.iter().all(|it| *it <= CAPABILITIES_MAX)
+    };
+    if versions.len() > limit || !versions.iter().all(is_valid) {
+        let reason = "only the replica of a deployment from source can list its versions";
+        return Err(RequestError::Invalid(reason.to_owned()));
+    }
+
+    for version in versions {
+        let names = version.capabilities.names().iter().chain(&version.pausing);
+        names.chain(&version.queues).try_for_each(|name| check_name("a name", name))?;
+    }
+    Ok(())
+}
+
 const fn fixed_count(replicas: Replicas) -> u32 {
     if let Replicas::Count(count) = replicas { count } else { 0 }
 }
@@ -117,6 +141,20 @@ pub(crate) fn clear_values(spec: &mut DeploymentSpec) {
 }
 
 impl Deployment {
+    /// Whether the component is the current one, or a kept one.
+    pub fn has_version(&self, digest: Digest) -> bool {
+        self.digest == digest || self.kept.contains(&digest)
+    }
+
+    /// Changes the component. A deployment from source keeps the previous one for its runs.
+    fn advance_to(&mut self, digest: Digest) {
+        if self.from_source && self.digest != digest {
+            self.kept.insert(0, self.digest);
+        }
+        self.kept.retain(|kept| *kept != digest);
+        self.digest = digest;
+    }
+
     /// The latest registration of a replica, live or retired, if it came from the replica's node.
     pub(crate) fn replica_agent<'a>(&self, number: u32, agents: &'a Agents) -> Option<&'a Agent> {
         let node = self.replicas.get(&number)?.node;
@@ -248,7 +286,7 @@ impl Deployments {
         registry: &mut Registry,
         hosts: Hosts<'_>,
     ) -> Result<(), RequestError> {
-        let NewDeployment { id, plugin, digest, origin, spec } = new;
+        let NewDeployment { id, plugin, digest, origin, spec, from_source } = new;
         check_deployment(&id, &spec)?;
         check_name("plugin", &plugin)?;
         secrets.check_exist(&id.namespace, &spec.secrets)?;
@@ -276,7 +314,20 @@ impl Deployments {
             undeployed: false,
             replicas: BTreeMap::new(),
             reports: BTreeMap::new(),
+            from_source,
+            kept: Vec::new(),
         });
+        // A component cannot continue the runs of a worker on their own code, or the reverse.
+        if deployment.from_source && from_source {
+            deployment.advance_to(digest);
+        } else {
+            deployment.kept.clear();
+        }
+        deployment.from_source = from_source;
+        if deployment.kept.len() > KEPT_VERSIONS_MAX {
+            return Err(RequestError::Conflict(too_many_versions(&deployment.id.name)));
+        }
+
         // New settings for the component that already runs are no downgrade.
         if before.is_none_or(|before| before.digest != digest) {
             let native = Policy::native(&agent_slot(&plugin));
@@ -345,6 +396,15 @@ impl Deployments {
         }
     }
 
+    pub(super) fn free(&mut self, unused: &UnusedVersions, hosts: Hosts<'_>) {
+        let current = self.copy_of(&unused.id).ok().filter(|it| it.revision == unused.revision);
+        let Some(mut deployment) = current else { return };
+
+        deployment.kept.retain(|digest| !unused.digests.contains(digest));
+        // No node has to load anything, so `revision` stays.
+        self.store(deployment.changed, deployment, hosts);
+    }
+
     pub(super) fn place(
         &mut self,
         cx: &mut Ctx<'_>,
@@ -398,14 +458,15 @@ impl Deployments {
         hosts: Hosts<'_>,
     ) {
         let digest = policy.digest;
-        for old in self.in_slot(&policy.slot, |other| other != digest) {
+        for mut old in self.in_slot(&policy.slot, |other| other != digest) {
             let previous = Some((old.digest, old.version));
-            self.store(revision, Deployment { digest, version, previous, revision, ..old }, hosts);
+            old.advance_to(digest);
+            self.store(revision, Deployment { version, previous, revision, ..old }, hosts);
         }
     }
 
     /// Returns the deployments that run a withdrawn component to their previous one, or else to
-    /// the component that the slot gets back.
+    /// the component that the slot gets back. The withdrawn one is not kept, so its runs move.
     pub(super) fn roll_back(
         &mut self,
         revision: Index,
@@ -414,8 +475,9 @@ impl Deployments {
         hosts: Hosts<'_>,
     ) {
         let restored = (to != Digest::default()).then_some((to, None));
-        for old in self.in_slot(&withdrawn.slot, |other| other == withdrawn.digest) {
+        for mut old in self.in_slot(&withdrawn.slot, |other| other == withdrawn.digest) {
             let Some((digest, version)) = old.previous.or(restored) else { continue };
+            old.kept.retain(|kept| *kept != digest);
             let deployment = Deployment { digest, version, previous: None, revision, ..old };
             self.store(revision, deployment, hosts);
         }

@@ -132,6 +132,9 @@ impl Canonical for Agent {
         if profile.streamed_bodies {
             "streamed bodies".write(out);
         }
+        if !profile.sources.is_empty() {
+            Digest::of(&quorate_types::cbor::encode(&profile.sources)).write(out);
+        }
     }
 }
 
@@ -159,6 +162,12 @@ impl Agent {
     /// Whether calls may be routed to the agent.
     pub const fn takes_calls(&self) -> bool {
         self.spec.hosted || self.options.calls
+    }
+
+    /// Whether the agent's own node has the progress of its tasks. A worker from source is hosted,
+    /// but sends its reports to the shard's leader, as an external one does.
+    pub const fn reports_to_its_node(&self) -> bool {
+        self.spec.hosted && self.profile.sources.is_empty()
     }
 
     /// Whether the agent takes the tasks of this queue.
@@ -316,6 +325,12 @@ pub struct Deployment {
     pub replicas: BTreeMap<u32, Replica>,
     /// The latest report of each node that has replicas, or has refused them.
     pub reports: BTreeMap<NodeId, NodeReport>,
+    /// Whether the component holds a worker's source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub from_source: bool,
+    /// The earlier components of a deployment from source that runs may stay with, newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept: Vec<Digest>,
 }
 
 /// The placement of one replica.

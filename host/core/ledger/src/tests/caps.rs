@@ -196,6 +196,7 @@ fn deployment_cap_is_not_divided_and_allows_a_replacement() {
             plugin: "echo".into(),
             digest: Digest::of(b"code"),
             origin: None,
+            from_source: false,
             spec: DeploymentSpec::default(),
         };
         let command = SystemCommand::Deployment(crate::DeploymentCommand::Deploy(Box::new(new)));

@@ -151,13 +151,20 @@ fn system_commands() -> Samples<SystemCommand> {
             digest: DIGEST,
             origin: Some(PluginOrigin { publisher: PUBLISHER, name: "crier".into(), version: version() }),
             spec: deployment_spec(),
+            from_source: false,
         })),
+        "deploy-from-source" => Deploy(Box::new(crate::NewDeployment {
+            id: id(), plugin: "crier".into(), digest: DIGEST, origin: None, from_source: true,
+            spec: deployment_spec(),
+        })),
+        "set-versions" => SetVersions(replica_versions()),
+        "free" => Free(crate::UnusedVersions { id: id(), revision: quorate_types::Index(9), digests: vec![DIGEST] }),
         "deploy-with-variables" => Deploy(Box::new(crate::NewDeployment {
-            id: id(), plugin: "crier".into(), digest: DIGEST, origin: None,
+            id: id(), plugin: "crier".into(), digest: DIGEST, origin: None, from_source: false,
             spec: deployment_spec_with_variables(),
         })),
         "deploy-with-files" => Deploy(Box::new(crate::NewDeployment {
-            id: id(), plugin: "crier".into(), digest: DIGEST, origin: None,
+            id: id(), plugin: "crier".into(), digest: DIGEST, origin: None, from_source: false,
             spec: deployment_spec_with_files(),
         })),
         "deny" => Deny(id(), "why".into()),

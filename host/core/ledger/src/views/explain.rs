@@ -110,7 +110,7 @@ impl Views {
 
         let mut tie = String::new();
         if let Some(version) = self.system().held_tie(task.wanted(), |_agent| true) {
-            eligible.retain(|agent| agent.profile.version.as_deref() == Some(version));
+            eligible.retain(|agent| agent.profile.handler(&[], Some(version)).0 == Some(version));
             tie = format!("it stays with version `{version}`; ");
         }
         let until = self.blocker(shard, task, &eligible, now);

@@ -212,4 +212,7 @@ pub const FEATURE_LEVEL_LONG_LABELS: u32 = 27;
 /// The level that adds a balancer's error mode, and rollbacks for refused calls.
 pub const FEATURE_LEVEL_POLICY_RULES: u32 = 27;
 
+/// The level that adds deployments from source, and the grant `api`.
+pub const FEATURE_LEVEL_SOURCE: u32 = 27;
+
 pub use super::error::legacy::NEEDS_UPGRADE;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::deployment::SourceVersion;
 use crate::error::{RequestError, check_size};
 use crate::feature_level::FEATURE_LEVEL_LONG_LABELS;
 use crate::id::Digest;
@@ -73,18 +74,52 @@ pub struct AgentProfile {
     /// needs no blob. Requires feature level 27.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub streamed_bodies: bool,
+    /// For a replica of a deployment from source, the versions that it serves, newest first.
+    /// Requires feature level 27.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(skip)]
+    pub sources: Vec<SourceVersion>,
 }
 
 impl AgentProfile {
     /// Creates a profile from its fields.
     pub const fn new(labels: Labels, weight: Option<u32>, passthrough: bool) -> Self {
-        let pausing = BTreeSet::new();
-        Self { labels, weight, passthrough, version: None, pausing, streamed_bodies: false }
+        Self {
+            labels,
+            weight,
+            passthrough,
+            version: None,
+            pausing: BTreeSet::new(),
+            streamed_bodies: false,
+            sources: Vec::new(),
+        }
+    }
+
+    /// Creates the profile of a replica that serves these versions, newest first.
+    pub fn of_sources(sources: Vec<SourceVersion>) -> Self {
+        Self {
+            version: sources.first().map(|newest| newest.name.clone()),
+            pausing: sources.first().map(|newest| newest.pausing.clone()).unwrap_or_default(),
+            sources,
+            ..Self::default()
+        }
+    }
+
+    /// The version that runs a task at this agent, and whether its handler pauses on failure. `tie`
+    /// is the version that the task stays with.
+    pub fn handler(&self, capabilities: &[String], tie: Option<&str>) -> (Option<&str>, bool) {
+        match SourceVersion::choose(&self.sources, capabilities, tie) {
+            Some(source) => {
+                let pauses = capabilities.iter().any(|name| source.pausing.contains(name));
+                (Some(&source.name), pauses)
+            }
+            None => (self.version.as_deref(), self.pauses(capabilities)),
+        }
     }
 
     /// Whether the profile has a version, or a capability that pauses.
     pub fn describes_runs(&self) -> bool {
-        self.version.is_some() || !self.pausing.is_empty()
+        self.version.is_some() || !self.pausing.is_empty() || !self.sources.is_empty()
     }
 
     /// Whether a task that requires these capabilities pauses on failure at this agent.

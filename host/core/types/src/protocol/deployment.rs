@@ -1,6 +1,7 @@
 //! Deployments: agents whose replicas the cluster places on its nodes.
 
 mod instance;
+mod source;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,12 +15,15 @@ use crate::agent_log::LogQuery;
 use crate::base::tolerant::tolerant_in_responses;
 use crate::feature_level::{
     FEATURE_LEVEL_LONG_LABELS, FEATURE_LEVEL_PROGRAMS, FEATURE_LEVEL_ROUTING,
-    FEATURE_LEVEL_SECRETS, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS,
+    FEATURE_LEVEL_SECRETS, FEATURE_LEVEL_SOURCE, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS,
 };
 use crate::id::{AgentId, Digest, Incarnation, Index, NodeId};
 use crate::plugin::Version;
 use crate::query::Consistency;
 pub use instance::{Mount, TMP_PATH};
+pub use source::{
+    KEPT_VERSIONS_MAX, KeptVersion, ReplicaVersions, SourceVersion, too_many_versions,
+};
 
 /// The most replicas of one deployment.
 pub const REPLICAS_MAX: u32 = 4096;
@@ -177,11 +181,14 @@ impl DeploymentSpec {
 
     /// The feature level that a deployment with these settings needs.
     pub fn level(&self) -> u32 {
-        let grants_files =
-            self.grants.iter().flatten().any(|it| it.trim().eq_ignore_ascii_case("files"));
+        let grants = |name: &str| {
+            self.grants.iter().flatten().any(|it| it.trim().eq_ignore_ascii_case(name))
+        };
         if crate::routing::has_long_label(&self.labels) {
             FEATURE_LEVEL_LONG_LABELS
-        } else if grants_files || !self.has_instance_settings_of(&Self::default()) {
+        } else if grants("api") {
+            FEATURE_LEVEL_SOURCE
+        } else if grants("files") || !self.has_instance_settings_of(&Self::default()) {
             FEATURE_LEVEL_PROGRAMS
         } else if !self.labels.is_empty() || self.passthrough {
             FEATURE_LEVEL_ROUTING
@@ -279,6 +286,12 @@ pub enum DeploymentRequest {
     Get(DeploymentName, Consistency),
     /// Reads the log lines that one node holds.
     Logs(NodeId, LogQuery),
+    /// Records the versions that a replica of a deployment from source serves. Its node sends this.
+    ReportVersions(ReplicaVersions),
+    /// Reads the earlier versions that a deployment from source keeps.
+    KeptVersions(DeploymentName),
+    /// Checks a component as for `Deploy`, and changes nothing.
+    Check(DeploymentName, Digest, Box<DeploymentSpec>),
 }
 
 impl DeploymentRequest {
@@ -288,6 +301,9 @@ impl DeploymentRequest {
             Self::Deploy(_name, _digest, spec) => spec.level(),
             Self::Scale(..) | Self::Undeploy(_) | Self::Report(..) | Self::Logs(..) => {
                 FEATURE_LEVEL_WORKERS
+            }
+            Self::ReportVersions(_) | Self::KeptVersions(..) | Self::Check(..) => {
+                FEATURE_LEVEL_SOURCE
             }
             Self::List(..) | Self::Get(..) => 1,
         }
@@ -365,6 +381,42 @@ pub struct DeploymentView {
     /// The replicas. A listing omits them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replicas: Vec<ReplicaView>,
+}
+
+/// A deployment, with the fields that [`DeploymentView`] cannot gain.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct DeploymentDetail {
+    /// The deployment and its state.
+    #[serde(flatten)]
+    pub view: DeploymentView,
+    /// The earlier versions that a deployment from source keeps for unfinished runs, newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept_versions: Vec<KeptVersion>,
+}
+
+impl DeploymentDetail {
+    /// Combines a deployment with its earlier versions.
+    pub const fn new(view: DeploymentView, kept_versions: Vec<KeptVersion>) -> Self {
+        Self { view, kept_versions }
+    }
+}
+
+/// A component that could be deployed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct CheckedComponent {
+    /// The name that the component declares.
+    pub plugin: String,
+    /// The capabilities that the component declares.
+    pub capabilities: CapabilitySet,
+}
+
+impl CheckedComponent {
+    /// Creates the description of a component.
+    pub const fn new(plugin: String, capabilities: CapabilitySet) -> Self {
+        Self { plugin, capabilities }
+    }
 }
 
 /// The response to `GET /v1/deployments`.

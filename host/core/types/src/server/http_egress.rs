@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::service::Source;
+use crate::service::{ReplyFuture, Source};
+use crate::task_info::LeasedTask;
+
+/// The URL under which a worker from source reaches its own node.
+pub const INTERNAL_URL: &str = "http://quorate.internal";
 
 /// The largest body that a node holds whole for an agent, bytes.
 pub const EGRESS_BYTES_MAX: usize = 8 << 20;
@@ -101,4 +105,18 @@ impl EgressErrorKind {
     pub fn because(self, reason: impl Into<String>) -> EgressError {
         EgressError { kind: self, reason: reason.into() }
     }
+}
+
+/// The HTTP API, for requests from within the node's process.
+pub trait LocalApi: Send + Sync + 'static {
+    /// Answers a request of the hosted agent `agent`, which has the role `worker` in `namespace`.
+    fn send(
+        &self,
+        namespace: &str,
+        agent: &str,
+        request: EgressRequest,
+    ) -> ReplyFuture<Result<EgressResponse, EgressError>>;
+
+    /// Encodes a lease as a worker gets it from a poll.
+    fn lease_json(&self, lease: LeasedTask) -> Bytes;
 }

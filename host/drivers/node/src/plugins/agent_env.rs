@@ -5,24 +5,28 @@ mod cluster;
 mod journals;
 mod locks;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use quorate_http_egress::{HttpEgress, Proxy};
-use quorate_types::http_egress::{EGRESS_BYTES_MAX, EgressError, EgressRequest, EgressResponse};
+use quorate_types::http_egress::{
+    EGRESS_BYTES_MAX, EgressError, EgressErrorKind, EgressRequest, EgressResponse, LocalApi,
+};
 use quorate_types::kv::{
     AGENT_KEY_PREFIX, ClientId, Expect, KvOperation, KvRead, KvReadResult, KvRequest, KvResponse,
     Op, OpResult, OperationResult, RequestId, RequestIdAllocator, Revision, Value,
     is_unmet_expectation,
 };
 use quorate_types::service::op::{self, unexpected_reply};
-use quorate_types::service::{Consistency, ReplyFuture};
+use quorate_types::service::{Consistency, NodePhase, ReplyFuture};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{AgentId, Digest, Incarnation, NodeService, RequestError};
 use quorate_wasm::agent::workflow::JournalEnv;
 use quorate_wasm::{AgentCall, AgentEnv, ClusterEnv};
+use tokio::sync::Notify;
 
 use crate::plugins::variables::Variables;
 use crate::secrets::entropy;
@@ -45,6 +49,8 @@ pub(crate) struct Role {
 pub(crate) struct SharedEnv {
     /// Set once the node runs. The reference is weak because the node owns the agents.
     service: OnceLock<Weak<dyn NodeService>>,
+    /// The same for the API of workers from source, which refers to the node too.
+    api: OnceLock<Weak<dyn LocalApi>>,
     request_ids: Mutex<RequestIdAllocator>,
     http: HttpEgress,
 }
@@ -68,6 +74,7 @@ impl SharedEnv {
     pub(crate) fn new(proxy: Option<Proxy>) -> Self {
         Self {
             service: OnceLock::new(),
+            api: OnceLock::new(),
             request_ids: Mutex::new(RequestIdAllocator::new(client())),
             http: HttpEgress::new(proxy),
         }
@@ -76,6 +83,16 @@ impl SharedEnv {
     pub(crate) fn open(&self, service: &Arc<dyn NodeService>) {
         let is_first = self.service.set(Arc::downgrade(service)).is_ok();
         assert!(is_first, "the service is attached only once");
+    }
+
+    pub(crate) fn attach_api(&self, api: &Arc<dyn LocalApi>) {
+        let is_first = self.api.set(Arc::downgrade(api)).is_ok();
+        assert!(is_first, "the API is attached only once");
+    }
+
+    /// `None` while the node starts or stops.
+    pub(super) fn api(&self) -> Option<Arc<dyn LocalApi>> {
+        self.api.get()?.upgrade()
     }
 
     pub(super) fn service(&self) -> Result<Arc<dyn NodeService>, RequestError> {
@@ -179,9 +196,20 @@ pub(crate) struct AgentEnvironment {
     pub(crate) variables: Arc<Variables>,
     pub(crate) role: Option<Role>,
     pub(crate) action_limits: ActionLimits,
+    /// Whether the agent is a replica that its deployment is stopping.
+    pub(crate) is_stopping: Arc<AtomicBool>,
+    /// Set in the leader's trial of a worker's source, which must have no effect. A request then
+    /// only notifies this.
+    pub(crate) on_request: Option<Arc<Notify>>,
 }
 
 impl AgentEnvironment {
+    /// The answer to a request during a trial, which never comes.
+    fn hold_request(&self) -> Option<ReplyFuture<Result<EgressResponse, EgressError>>> {
+        self.on_request.as_ref()?.notify_one();
+        Some(Box::pin(std::future::pending()))
+    }
+
     /// The prefix of the agent's keys. Plugin names contain no `/`.
     fn root(&self) -> String {
         let owner = self.role.as_ref().map_or(&self.plugin, |role| &role.key_owner);
@@ -332,8 +360,29 @@ impl AgentEnv for AgentEnvironment {
         &self,
         request: EgressRequest,
     ) -> ReplyFuture<Result<EgressResponse, EgressError>> {
+        if let Some(held) = self.hold_request() {
+            return held;
+        }
         let (shared_env, hosts) = (Arc::clone(&self.shared_env), Arc::clone(&self.hosts));
         Box::pin(async move { shared_env.http.send(&hosts, request).await })
+    }
+
+    fn send_api(&self, request: EgressRequest) -> ReplyFuture<Result<EgressResponse, EgressError>> {
+        if let Some(held) = self.hold_request() {
+            return held;
+        }
+        match self.shared_env.api() {
+            Some(api) => api.send(&self.namespace, &self.name, request),
+            None => {
+                let error = EgressErrorKind::Refused.because("the node is starting or stopping");
+                Box::pin(std::future::ready(Err(error)))
+            }
+        }
+    }
+
+    fn is_draining(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
+            || self.shared_env.service().is_ok_and(|node| node.phase() != NodePhase::Serving)
     }
 }
 

@@ -61,6 +61,10 @@ impl<T> ComponentCache<T> {
         versions.push((digest, component));
     }
 
+    pub(crate) fn remove(&self, digests: &[Digest]) {
+        self.lock().retain(|(digest, _component)| !digests.contains(digest));
+    }
+
     fn lock(&self) -> MutexGuard<'_, Vec<(Digest, Arc<T>)>> {
         self.0.lock()
     }

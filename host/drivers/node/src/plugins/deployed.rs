@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use quorate_kernel::{DeploymentLoad, Hosting, PreparationError};
+use quorate_types::deployment::{KEPT_VERSIONS_MAX, too_many_versions};
 use quorate_types::{Digest, Index};
 use quorate_wasm::{AgentComponent, AgentFault, AgentSettings, Grants};
 
@@ -92,7 +93,16 @@ impl Deployed {
                     self.replicas.lock().insert(agent, Arc::new(replica));
                 }
             }
+            Hosting::Drain(agent) => self.replica(agent).iter().for_each(|it| it.drain()),
             Hosting::Remove(agent) => drop(self.replicas.lock().remove(&agent)),
+            Hosting::Free(deployment, versions) => {
+                if let Some(loaded) = self.deployments.lock().get(&deployment) {
+                    loaded.versions.remove(&versions);
+                }
+                // A replica of another deployment with the same version only starts a new instance.
+                let replicas: Vec<_> = self.replicas.lock().values().cloned().collect();
+                replicas.iter().for_each(|replica| replica.drop_instances_of(&versions));
+            }
             Hosting::Unload(deployment) => drop(self.deployments.lock().remove(&deployment)),
         }
     }
@@ -159,63 +169,137 @@ impl Deployed {
         Ok(component)
     }
 
+    /// A version that is loaded with the grants that the deployment now has. Its signature was
+    /// checked when it was loaded, as that of a component that keeps running was.
+    pub(crate) fn loaded_alike(
+        &self,
+        load: &DeploymentLoad,
+        digest: Digest,
+    ) -> Option<Arc<AgentComponent>> {
+        let deployments = self.deployments.lock();
+        let loaded = deployments.get(&load.key?)?;
+        if loaded.load.spec.grants != load.spec.grants {
+            return None;
+        }
+        loaded.versions.get(&digest)
+    }
+
     /// Checks that a new version of a plugin suits each of these deployments.
-    pub(crate) fn check_upgrade(
+    pub(crate) async fn check_upgrade(
         &self,
         loads: &[DeploymentLoad],
         plugin: &str,
         component: (&[u8], Grants),
     ) -> Result<(), PreparationError> {
         // The components are held, so that deployments with equal grants share one compilation.
-        let admitted = loads.iter().map(|load| {
-            self.admit(load, plugin, component).map_err(|error| {
+        let mut held = Vec::new();
+        for load in loads {
+            let checked = async {
+                let admitted = self.admit(load, plugin, component)?;
+                check_successor(load, &admitted).map_err(PreparationError::NotReady)?;
+                self.try_source(load, &admitted).await?;
+                Ok(admitted)
+            };
+            held.push(checked.await.map_err(|error| {
                 let (PreparationError::Misconfigured(reason)
                 | PreparationError::NotReady(reason)
                 | PreparationError::Absent(reason)
                 | PreparationError::Denied(reason)) = error;
                 PreparationError::NotReady(format!("deployment {}: {reason}", load.id))
-            })
-        });
-        admitted.collect::<Result<Vec<_>, _>>().map(drop)
+            })?);
+        }
+        Ok(())
     }
 
-    /// Starts the component once in the deployment's environment, and then keeps it for the replicas.
-    /// Before the deployment is committed, this only checks its mounts. Blocks on the disk.
+    /// Keeps a component for the replicas, with the earlier versions of a worker from source. Before
+    /// the deployment is committed, this only checks it. Blocks on the disk.
     pub(crate) async fn keep(
         &self,
         load: DeploymentLoad,
-        component: Arc<AgentComponent>,
+        (component, earlier): (Arc<AgentComponent>, Vec<Arc<AgentComponent>>),
         in_use: &BTreeSet<Digest>,
     ) -> Result<(), PreparationError> {
-        let AgentServices { shared_env, files, .. } = &self.services;
-        let Some(key) = load.key else { return mounts::check(shared_env, &load.spec).await };
+        let Some(key) = load.key else {
+            mounts::check(&self.services.shared_env, &load.spec).await?;
+            return self.try_source(&load, &component).await;
+        };
 
-        let files = mounts::unpack(shared_env, files, &load.spec).await?;
-        let variables = Variables::fetch(shared_env, &load).await;
-        let variables = variables.map(Arc::new).map_err(|error| {
-            PreparationError::NotReady(format!("cannot fetch the secrets: {error}"))
-        })?;
-        let settings = Arc::new(AgentSettings::of(&load.spec).with_files(files));
+        let (variables, settings) = self.environment(&load).await?;
+        // The leader has tried a worker's source. If it fails here, its kept versions must still run.
+        if !component.is_source() {
+            let trial = self.trial(&load, &component, (&variables, &settings));
+            check_trial(trial.try_start(&component).await)?;
+        }
 
         let plugin = component.descriptor().name.clone();
-        let names = (&*plugin, &*load.id.name);
-        let trial = HostedAgent::replica(
-            &self.services,
-            &load,
-            names,
-            Arc::default(),
-            &variables,
-            &settings,
-        );
-        match trial.try_start(&component).await {
-            // A full pool is no fault of the component.
-            Ok(()) | Err(AgentFault::Full) => {}
-            Err(fault) => return Err(PreparationError::NotReady(fault.to_string())),
-        }
         let mut deployments = self.deployments.lock();
         let versions = deployments.remove(&key).map(|old| old.versions).unwrap_or_default();
-        versions.replace_unused(component.digest(), component, in_use);
+        let mut in_use = in_use.clone();
+        in_use.extend(earlier.iter().map(|version| version.digest()));
+        for version in earlier.into_iter().chain([component]) {
+            versions.replace_unused(version.digest(), version, &in_use);
+        }
         deployments.insert(key, Loaded { load, plugin, versions, variables, settings });
         Ok(())
+    }
+
+    /// Fetches the mounts and the secrets of a deployment.
+    async fn environment(&self, load: &DeploymentLoad) -> Result<Environment, PreparationError> {
+        let AgentServices { shared_env, files, .. } = &self.services;
+        let files = mounts::unpack(shared_env, files, &load.spec).await?;
+        let variables = Variables::fetch(shared_env, load).await.map_err(|error| {
+            PreparationError::NotReady(format!("cannot fetch the secrets: {error}"))
+        })?;
+        Ok((Arc::new(variables), Arc::new(AgentSettings::of(&load.spec).with_files(files))))
+    }
+
+    /// Loads a worker's source before it is committed, so that a faulty version replaces no good one.
+    /// Admission has done that for any other component.
+    async fn try_source(
+        &self,
+        load: &DeploymentLoad,
+        component: &Arc<AgentComponent>,
+    ) -> Result<(), PreparationError> {
+        // The log refuses a deployment that names an unknown secret.
+        if !component.is_source() || load.secrets.is_none() {
+            return Ok(());
+        }
+
+        let (variables, settings) = self.environment(load).await?;
+        check_trial(self.trial(load, component, (&variables, &settings)).try_load(component).await)
+    }
+
+    fn trial(
+        &self,
+        load: &DeploymentLoad,
+        component: &AgentComponent,
+        (variables, settings): (&Arc<Variables>, &Arc<AgentSettings>),
+    ) -> HostedAgent {
+        let names = (&*component.descriptor().name, &*load.id.name);
+        HostedAgent::replica(&self.services, load, names, Arc::default(), variables, settings)
+    }
+}
+
+type Environment = (Arc<Variables>, Arc<AgentSettings>);
+
+fn check_trial(trial: Result<(), AgentFault>) -> Result<(), PreparationError> {
+    match trial {
+        // A full pool is no fault of the component.
+        Ok(()) | Err(AgentFault::Full) => Ok(()),
+        Err(fault) => Err(PreparationError::NotReady(fault.to_string())),
+    }
+}
+
+/// Checks that `agent apply` can give a deployment this component.
+fn check_successor(load: &DeploymentLoad, component: &AgentComponent) -> Result<(), String> {
+    match &load.kept {
+        kept if kept.is_some() != component.is_source() => {
+            Err("only `quorate agent deploy` can change between a worker's source and a component"
+                .to_owned())
+        }
+        Some(kept) if kept.len() >= KEPT_VERSIONS_MAX && !kept.contains(&component.digest()) => {
+            Err(too_many_versions(&load.id.name))
+        }
+        Some(_) | None => Ok(()),
     }
 }

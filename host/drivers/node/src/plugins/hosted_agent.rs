@@ -4,6 +4,8 @@
 //! pool. If later versions exceed it, idle instances are evicted, and work that still finds no
 //! capacity is retried.
 
+mod source;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +25,7 @@ use quorate_wasm::{
     AgentComponent, AgentFault, AgentHosts, AgentInstance, AgentSettings, Grant, Grants, Level,
     LogLimit, Work, WorkKind, builtin,
 };
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::config::AgentSection;
 use crate::plugins::agent_env::{ActionLimits, AgentEnvironment, Role, SharedEnv};
@@ -66,6 +68,8 @@ impl AgentServices {
             variables,
             role: None,
             action_limits: ActionLimits::default(),
+            is_stopping: Arc::default(),
+            on_request: None,
             name: name.to_owned(),
             incarnation: Incarnation::default(),
             log: self.logs.writer(namespace, source, name),
@@ -90,7 +94,7 @@ pub(crate) struct HostedAgent {
     versions: Arc<ComponentCache<AgentComponent>>,
     log: LogLimit,
     /// One permit per instance.
-    free: Semaphore,
+    free: Arc<Semaphore>,
     idle: Mutex<Idle>,
 }
 
@@ -187,6 +191,7 @@ impl HostedAgent {
             .admit_named(&component, grants.and(limit), &name)
             .map_err(|error| error.to_string())?;
         check_name(manifest, &own.descriptor().name)?;
+        check_is_component(&own)?;
         own.check_settings(&DeploymentSpec::default())?;
         check_passthrough(section.passthrough, &own)?;
         let beside = others.iter().filter(|other| {
@@ -226,7 +231,9 @@ impl HostedAgent {
             signature: SignatureStatus::NotRequired,
             versions: Arc::default(),
             log: LogLimit::default(),
-            free: Semaphore::new(usize::try_from(slots).unwrap_or(Semaphore::MAX_PERMITS)),
+            free: Arc::new(Semaphore::new(
+                usize::try_from(slots).unwrap_or(Semaphore::MAX_PERMITS),
+            )),
             idle: Mutex::default(),
         }
     }
@@ -290,6 +297,7 @@ impl HostedAgent {
                 before.names().join(", ")
             )));
         }
+        check_is_component(&component).map_err(PreparationError::NotReady)?;
         component.check_settings(&DeploymentSpec::default()).map_err(PreparationError::NotReady)?;
         check_passthrough(self.passthrough, &component).map_err(PreparationError::NotReady)?;
         // The version may use another class's pool, whose use by other agents varies over time.
@@ -314,25 +322,10 @@ impl HostedAgent {
             return Err(AgentFault::Unavailable(UPGRADE_RETRY_MS));
         }
 
-        let permit = match order.start_within {
-            Some(limit) => tokio::time::timeout(limit, self.free.acquire()).await,
-            None => Ok(self.free.acquire().await),
-        };
-        let Ok(_permit) = permit.map_err(|_elapsed| AgentFault::Full)? else {
-            return Err(AgentFault::Unavailable(0));
-        };
-        let role = order.role.clone();
-        let role =
-            role.map(|(agent, key_owner)| Role { writer: (agent, order.incarnation), key_owner });
-        let of = (order.version, order.incarnation, role.clone());
+        let _permit = self.slot(order.start_within).await?;
+        let of = (order.version, order.incarnation, role_of(&order));
         let waiting = self.idle().take(&of);
-        let mut instance =
-            waiting.unwrap_or_else(|| self.instantiate(&component, role, order.incarnation));
-        while let Err(fault) = instance.ready(READY_TIMEOUT_MS).await {
-            if fault != AgentFault::Full || !evict(&component) {
-                return Err(self.noted(fault));
-            }
-        }
+        let mut instance = self.ready(&component, waiting, &of, evict).await?;
         // The notification fails only if the node is stopping.
         listener(AgentUpdate::Started).ok();
         let turn = order.session.take().map(|session| Turn { session, state: order.state.take() });
@@ -347,6 +340,33 @@ impl HostedAgent {
             self.env.log.keep(Level::Error, &fault.to_string());
         }
         result.map_err(|fault| self.noted(fault))
+    }
+
+    async fn slot(&self, within: Option<Duration>) -> Result<OwnedSemaphorePermit, AgentFault> {
+        let acquire = Arc::clone(&self.free).acquire_owned();
+        let permit = match within {
+            Some(limit) => tokio::time::timeout(limit, acquire).await,
+            None => Ok(acquire.await),
+        };
+        permit.map_err(|_elapsed| AgentFault::Full)?.map_err(|_closed| AgentFault::Unavailable(0))
+    }
+
+    /// Returns an instance that has started: the one that was `waiting`, or else a new one.
+    async fn ready(
+        &self,
+        component: &Arc<AgentComponent>,
+        waiting: Option<AgentInstance>,
+        (_version, incarnation, role): &Identity,
+        evict: impl Fn(&AgentComponent) -> bool,
+    ) -> Result<AgentInstance, AgentFault> {
+        let mut instance =
+            waiting.unwrap_or_else(|| self.instantiate(component, role.clone(), *incarnation));
+        while let Err(fault) = instance.ready(READY_TIMEOUT_MS).await {
+            if fault != AgentFault::Full || !evict(component) {
+                return Err(self.noted(fault));
+            }
+        }
+        Ok(instance)
     }
 
     /// Starts an instance and drops it.
@@ -383,6 +403,15 @@ impl HostedAgent {
     fn idle(&self) -> MutexGuard<'_, Idle> {
         self.idle.lock()
     }
+}
+
+/// An agent of the config file keeps no versions for its runs.
+fn check_is_component(component: &AgentComponent) -> Result<(), String> {
+    if component.is_source() {
+        let next = "use `quorate agent deploy`";
+        return Err(format!("a worker from source cannot be an agent of a config file; {next}"));
+    }
+    Ok(())
 }
 
 /// Checks that a component can take HTTP requests, if its agent is to get them.
@@ -423,6 +452,11 @@ pub(crate) fn evict_idle(all: &[Arc<HostedAgent>], component: &AgentComponent) -
         if idle.count_in_pool_of(component) > 0 { idle.instances.pop() } else { None }
     });
     gone.is_some()
+}
+
+fn role_of(order: &WorkOrder) -> Option<Role> {
+    let (agent, key_owner) = order.role.clone()?;
+    Some(Role { writer: (agent, order.incarnation), key_owner })
 }
 
 fn work_of(order: WorkOrder) -> Work {

@@ -14,6 +14,7 @@ use quorate_wasm::agent::Completion;
 use quorate_wasm::builtin::World;
 use quorate_wasm::files::FileStore;
 use quorate_wasm::{AgentComponent, AgentFault, AgentHosts, Grants};
+use tokio::runtime::Handle;
 
 use super::agent_env::SharedEnv;
 use super::agent_logs::AgentLogs;
@@ -120,7 +121,7 @@ impl LocalAgents {
             if !self.leadership.admit(&mut order, &component).map_err(|fault| fault_of(&fault))? {
                 return Ok(Completion::default());
             }
-            let evict = |component: &AgentComponent| {
+            let evict = move |component: &AgentComponent| {
                 if is_replica {
                     self.deployed.evict_idle(component)
                 } else {
@@ -129,10 +130,20 @@ impl LocalAgents {
             };
 
             let is_call = order.task.is_none();
-            agent.work(component, order, listener, position, evict).await.map_err(|fault| {
+            let is_source = component.is_source();
+            let result = if is_source {
+                Box::pin(agent.work_from_source(component, order, (listener, position), evict))
+                    .await
+            } else {
+                agent.work(component, order, listener, position, evict).await
+            };
+            result.map_err(|fault| {
                 let mut failure = fault_of(&fault);
                 // A caller's error says by itself that the agent failed.
                 if is_call && let AgentFault::Failed(reason) = fault {
+                    failure.message = reason;
+                } else if is_source && let AgentFault::Invalid(reason) = fault {
+                    // A worker's permanent error need not be about the input.
                     failure.message = reason;
                 }
                 failure
@@ -196,12 +207,66 @@ impl LocalAgents {
             Some(capabilities) => capabilities,
             None => admit(Grants::ALL)?.descriptor().capabilities.clone(),
         };
-        self.deployed.check_upgrade(&preparation.upgrades, plugin, (component, limit))?;
-        Ok(PreparedComponent { origin: provenance.origin, name: plugin.to_owned(), capabilities })
+        let upgrade =
+            self.deployed.check_upgrade(&preparation.upgrades, plugin, (component, limit));
+        Handle::current().block_on(upgrade)?;
+        let (origin, name) = (provenance.origin, plugin.to_owned());
+        Ok(PreparedComponent { origin, name, capabilities, sources: Vec::new() })
+    }
+
+    /// Checks a deployment's component, and loads it if the deployment is committed. Blocks.
+    pub(super) fn prepare_deployment(
+        &self,
+        load: &DeploymentLoad,
+        preparation: &Preparation,
+        component: &[u8],
+    ) -> Result<PreparedComponent, PreparationError> {
+        let (admitted, origin) = self.admit_deployment(load, preparation, component)?;
+        let kept = self.admit_kept(load, preparation)?;
+        let descriptor = admitted.descriptor().clone();
+        let sources = [&admitted].into_iter().chain(&kept).filter_map(|it| it.source_version());
+        let sources = sources.collect();
+
+        let keep = self.deployed.keep(load.clone(), (admitted, kept), &preparation.in_use);
+        Handle::current().block_on(keep)?;
+        let (name, capabilities) = (descriptor.name, descriptor.capabilities);
+        Ok(PreparedComponent { origin, name, capabilities, sources })
+    }
+
+    /// Admits the earlier versions of a deployment from source, with its present settings.
+    fn admit_kept(
+        &self,
+        load: &DeploymentLoad,
+        preparation: &Preparation,
+    ) -> Result<Vec<Arc<AgentComponent>>, PreparationError> {
+        let mut admitted = Vec::new();
+        for &digest in load.kept.iter().flatten() {
+            if let Some(same) = self.deployed.loaded_alike(load, digest) {
+                admitted.push(same);
+                continue;
+            }
+
+            let absent = |error| {
+                PreparationError::Absent(format!("the kept version {}: {error}", digest.short()))
+            };
+            let service = self.services.shared_env.service().map_err(absent)?;
+            let component = Handle::current().block_on(service.get_blob(digest)).map_err(absent)?;
+            let preparation = Preparation { digest, ..preparation.clone() };
+            match self.admit_deployment(load, &preparation, &component) {
+                Ok((component, _origin)) => admitted.push(component),
+                // Code that may no longer run must not keep its replacement from running.
+                Err(PreparationError::Denied(reason)) => {
+                    let version = digest.short();
+                    tracing::warn!(version, reason, "the runs of an untrusted version move on");
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(admitted)
     }
 
     /// Checks and compiles the component of a deployment.
-    pub(super) fn admit_deployment(
+    fn admit_deployment(
         &self,
         load: &DeploymentLoad,
         preparation: &Preparation,

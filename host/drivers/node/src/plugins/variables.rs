@@ -26,10 +26,12 @@ impl Variables {
     /// Collects a deployment's variables. Its secrets come from the system group's leader.
     pub(crate) async fn fetch(
         shared_env: &SharedEnv,
-        DeploymentLoad { id, spec, .. }: &DeploymentLoad,
+        DeploymentLoad { id, spec, secrets, .. }: &DeploymentLoad,
     ) -> Result<Self, RequestError> {
         let mut variables = Self::from_settings(&spec.env);
-        if !spec.secrets.is_empty() {
+        if let Some(secrets) = secrets {
+            variables.secrets = secrets.clone();
+        } else if !spec.secrets.is_empty() {
             let request = op::fetch_secrets(id.clone());
             variables.secrets = shared_env.service()?.send(request, FETCH_TIMEOUT_MS).await?;
         }

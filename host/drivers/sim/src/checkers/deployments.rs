@@ -38,6 +38,7 @@ impl Deployments {
             }
             Hosting::Add { agent, name, .. } => _ = host.replicas.insert(agent, name),
             Hosting::Remove(agent) => _ = host.replicas.remove(&agent),
+            Hosting::Drain(_) | Hosting::Free(..) => {}
             Hosting::Unload(key) => _ = host.loaded.remove(&key),
         }
         Ok(())

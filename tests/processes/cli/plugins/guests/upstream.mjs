@@ -19,6 +19,7 @@ const uploadStarted = deferred();
 const lockstep = deferred();
 const gate = deferred();
 const background = deferred();
+const closed = deferred();
 
 const openEvents = (response) => response.writeHead(200, { "content-type": "text/event-stream" });
 const chatEvent = (content) => `data: ${JSON.stringify({ choices: [{ index: 0, delta: { content } }] })}\n\n`;
@@ -80,6 +81,10 @@ const routes = {
   "/report": async (request, response) => response.end(background.resolve(await text(request))),
   "/await-report": async (request, response) => response.end(await background.promise),
 
+  "/watched": (request, response) => response.on("close", () => closed.resolve("closed")).write("half"),
+  "/await-close": async (request, response) => response.end(await closed.promise),
+
+  "/discard": (request, response) => request.resume().on("end", () => response.end()),
   "/echo": async (request, response) =>
     response.end(`${request.method} ${request.headers["content-length"]} [${await text(request)}]`),
   "/moved": (request, response) => response.writeHead(307, { location: "/echo" }).end(),

@@ -27,6 +27,7 @@ use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
 use super::deadlock::{DeadlockDetector, GuestWaits};
 use crate::agent::console::SharedConsole;
 use crate::agent::env::AgentEnv;
+use crate::agent::gateway::{CurrentWork, Gateway};
 use crate::agent::grants::{Grant, Grants};
 use crate::memory::buffer::{Buffer, BufferError, Buffers};
 
@@ -51,7 +52,7 @@ const ORPHAN_TIME: Duration = Duration::from_secs(60);
 type Completion = Box<dyn Future<Output = Result<(), Error>> + Send>;
 type Answer = Result<(Response<WasiBody>, Completion), Error>;
 
-pub(super) struct Outgoing {
+pub(in crate::agent) struct Outgoing {
     client: Arc<Client>,
     /// Changes at the end of each work item, and closes with the instance.
     work: watch::Sender<()>,
@@ -61,21 +62,24 @@ pub(super) struct Outgoing {
 struct Client {
     env: Arc<dyn AgentEnv>,
     is_granted: bool,
+    gateway: Option<Arc<Gateway>>,
     console: SharedConsole,
     buffers: Buffers,
     in_flight: Semaphore,
 }
 
 impl Outgoing {
-    pub(super) fn new(
+    pub(in crate::agent) fn new(
         env: &Arc<dyn AgentEnv>,
         grants: Grants,
         console: &SharedConsole,
         buffers: &Buffers,
+        gateway: Option<Arc<Gateway>>,
     ) -> Self {
         let client = Client {
             env: Arc::clone(env),
             is_granted: grants.has(Grant::Http),
+            gateway,
             console: Arc::clone(console),
             buffers: buffers.clone(),
             in_flight: Semaphore::new(REQUESTS_MAX),
@@ -107,7 +111,9 @@ impl WasiHttpHooks for Outgoing {
         });
 
         let client = Arc::clone(&self.client);
-        Box::new(client.exchange(request, options.unwrap_or_default(), self.work.subscribe()))
+        let current = client.gateway.as_ref().and_then(|gateway| gateway.current_work());
+        let options = options.unwrap_or_default();
+        Box::new(client.exchange(request, options, self.work.subscribe(), current))
     }
 
     fn p2_outgoing_body_chunk_size(&mut self) -> usize {
@@ -121,9 +127,11 @@ impl Client {
         request: Request<RequestBody>,
         options: RequestOptions,
         work: watch::Receiver<()>,
+        current: Option<CurrentWork>,
     ) -> Answer {
         let mut connection = self.buffers.create(0);
-        let sent = unless_orphaned(work.clone(), self.send(request, &options, &mut connection));
+        let sent = self.send(request, &options, &mut connection, current);
+        let sent = unless_orphaned(work.clone(), sent);
         let EgressResponse { status, headers, body } = sent.await.map_err(|it| self.report(it))?;
 
         let (sender, mut receiver) = mpsc::channel(1);
@@ -155,6 +163,7 @@ impl Client {
         request: Request<RequestBody>,
         options: &RequestOptions,
         connection: &mut Buffer,
+        current: Option<CurrentWork>,
     ) -> Result<EgressResponse, EgressError> {
         let (mut head, mut body) = request.into_parts();
         let mut start = self.buffers.create(EGRESS_BYTES_MAX + CHUNK_BYTES);
@@ -164,7 +173,9 @@ impl Client {
             Some(_) => return Err(Kind::Invalid.because("`quorate-upload` can only be `stream`")),
         };
         // Checked after the body, so that the guest sees the refusal and not a failed write.
-        if !self.is_granted {
+        let url = url(&head.uri);
+        let gateway = self.gateway.as_ref().filter(|_gateway| Gateway::serves(&url));
+        if !self.is_granted && gateway.is_none() {
             return Err(Kind::Denied.because("outgoing requests need the grant `http`"));
         }
 
@@ -176,7 +187,7 @@ impl Client {
         let headers = head.headers.iter();
         let request = EgressRequest {
             method: head.method.to_string(),
-            url: url(&head.uri),
+            url,
             headers: headers.map(|(name, it)| (name.to_string(), it.as_bytes().into())).collect(),
             body: Bytes::from_owner(start),
             rest: (!is_whole).then(|| Box::new(body) as Chunks),
@@ -184,6 +195,11 @@ impl Client {
             connect_timeout: options.connect_timeout,
             response_timeout: options.first_byte_timeout,
         };
+
+        // These use no connection, and a renewal must not queue behind the agent's own requests.
+        if let Some(gateway) = gateway {
+            return gateway.send(request, current).await;
+        }
 
         // An upload must not wait for others, which may in turn wait for the guest that writes it.
         let _permit = if is_whole { Some(self.in_flight.acquire().await) } else { None };

@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_ledger::{Deployment, PlacementInputs};
-use quorate_types::deployment::{DeploymentRequest, DeploymentSpec, LoadStatus, NodeReport};
+use quorate_types::deployment::{
+    DeploymentRequest, DeploymentSpec, LoadStatus, NodeReport, SourceVersion,
+};
 use quorate_types::plugin::{SignatureStatus, agent_slot};
 use quorate_types::routing::AgentProfile;
 use quorate_types::text::clipped;
@@ -36,15 +38,23 @@ const REASON_BYTES_MAX: usize = 500;
 struct Loaded {
     record: Arc<Deployment>,
     capabilities: CapabilitySet,
+    /// The versions of a deployment from source, newest first.
+    sources: Vec<SourceVersion>,
 }
 
 impl Loaded {
+    /// A handler that the newest version has dropped stays for the runs of an earlier one.
+    fn capabilities(&self) -> CapabilitySet {
+        let kept = self.sources.iter().flat_map(|version| version.capabilities.names());
+        self.capabilities.names().iter().chain(kept).cloned().collect()
+    }
+
     fn agent(&self, number: u32) -> LocalAgent {
         let Deployment { id, plugin, spec, .. } = &*self.record;
         LocalAgent {
             name: id.replica(number),
             namespace: id.namespace.clone(),
-            capabilities: spec.capabilities.as_ref().unwrap_or(&self.capabilities).clone(),
+            capabilities: spec.capabilities.clone().unwrap_or_else(|| self.capabilities()),
             slots: spec.slots,
             weight: spec.weight,
             plugin: plugin.clone(),
@@ -55,8 +65,8 @@ impl Loaded {
             swarms: spec.swarms.clone(),
             release: None,
             deployment: Some(id.name.clone()),
-            // Routers read a replica's profile from its deployment.
-            profile: AgentProfile::default(),
+            // Routers read the rest of a replica's profile from its deployment.
+            profile: AgentProfile::of_sources(self.sources.clone()),
         }
     }
 
@@ -75,6 +85,8 @@ struct Share {
     retry_at: Time,
     backoff: Duration,
     report_at: Time,
+    /// The time from which the replicas' versions may be reported again.
+    versions_report_at: Time,
     /// The log index of each replica's placement, and its agent index, by its number.
     replicas: BTreeMap<u32, (Index, usize)>,
 }
@@ -100,6 +112,48 @@ impl Share {
                 hosted.update_replica(cx, index, loaded.agent(number), loaded.record.digest);
             }
         }
+        self.versions_report_at = Time::ZERO;
+    }
+
+    /// Drops the earlier versions that the deployment no longer keeps.
+    fn free_versions(&mut self, cx: &mut Ctx<'_>, hosted: &mut HostedAgents, record: &Deployment) {
+        let Some(loaded) = &mut self.loaded else { return };
+        // The newest stays until another has been loaded.
+        let earlier = loaded.sources.len().min(1)..;
+        let freed = loaded.sources.extract_if(earlier, |it| !record.has_version(it.digest));
+        let freed: Vec<_> = freed.map(|version| version.digest).collect();
+        if freed.is_empty() {
+            return;
+        }
+
+        for (&number, &(_placed, index)) in &self.replicas {
+            if hosted.runs_replica(index) {
+                hosted.update_replica(cx, index, loaded.agent(number), loaded.record.digest);
+            }
+        }
+        // A load in flight may count on them. It drops whatever it does not need.
+        if loaded.record.revision == record.revision {
+            cx.emit(Effect::Host(Hosting::Free(record.created, freed)));
+        }
+        self.versions_report_at = Time::ZERO;
+    }
+
+    /// Tells the log which versions the replicas serve. Returns when to check again, unless it knows.
+    fn report_versions(&mut self, cx: &mut Ctx<'_>, hosted: &HostedAgents) -> Option<Time> {
+        let indexes = || self.replicas.values().map(|(_placed, index)| *index);
+        if indexes().all(|index| hosted.has_reported_versions(cx, index)) {
+            return None;
+        }
+
+        if self.versions_report_at <= cx.now.mono {
+            for index in indexes() {
+                if let Some(report) = hosted.unreported_versions(cx, index) {
+                    cx.report(Request::Deployment(DeploymentRequest::ReportVersions(report)));
+                }
+            }
+            self.versions_report_at = cx.now.mono + REPORT_TIMEOUT;
+        }
+        Some(self.versions_report_at)
     }
 }
 
@@ -160,6 +214,10 @@ impl Replicas {
                 let mut share = before.remove(&record.created).unwrap_or_default();
                 self.load(cx, hosted, &share, record);
                 self.follow_placement(cx, hosted, &mut share, record);
+                share.free_versions(cx, hosted, record);
+                if let Some(at) = share.report_versions(cx, hosted) {
+                    self.sync_by(at);
+                }
                 self.report_load(cx, &mut share, record, incarnation);
                 self.shares.insert(record.created, share);
             }
@@ -193,13 +251,14 @@ impl Replicas {
             return;
         }
         let running = share.replicas.values().flat_map(|(_, index)| hosted.versions().of(*index));
-        let loaded = share.loaded.as_ref().map(|loaded| loaded.record.digest);
+        let loaded = share.loaded.iter().flat_map(|loaded| {
+            loaded.sources.iter().map(|version| version.digest).chain([loaded.record.digest])
+        });
         let in_use: BTreeSet<_> = running.chain(loaded).collect();
-        let (key, id, spec) = (Some(record.created), record.id.clone(), record.spec.clone());
         let preparation = Preparation {
             slot: agent_slot(&record.plugin),
             in_use,
-            ..preparation(cx, record.digest, DeploymentLoad { key, id, spec })
+            ..preparation(cx, record.digest, DeploymentLoad::of(record, Some(record.created)))
         };
         let ticket = cx.emit_ticketed(|ticket| Effect::Prepare(ticket, preparation));
         loading.insert(ticket, Arc::clone(record));
@@ -218,7 +277,7 @@ impl Replicas {
         for (_number, (_placed, index)) in share.replicas.extract_if(.., is_gone) {
             hosted.remove_replica(cx, index);
         }
-        let (Some(loaded), own, now) = (&share.loaded, cx.config.node, cx.now.mono) else { return };
+        let (Some(loaded), own) = (&share.loaded, cx.config.node) else { return };
         for (&number, replica) in record.replicas.iter().filter(|(_, it)| it.node == own) {
             match (share.replicas.get(&number), replica.stopping) {
                 (None, None) => {
@@ -228,7 +287,7 @@ impl Replicas {
                     hosted.add_replica(cx, index, loaded.agent(number), loaded.record.digest);
                     share.replicas.insert(number, (replica.placed, index));
                 }
-                (Some((_placed, index)), Some(_)) => hosted.stop_replica(now, *index),
+                (Some((_placed, index)), Some(_)) => hosted.stop_replica(cx, *index),
                 (None, Some(_)) | (Some(_), None) => {}
             }
         }
@@ -274,8 +333,9 @@ impl Replicas {
         }
         let (deployment, clip) = (&record.id.name, |reason| clipped(reason, REASON_BYTES_MAX));
         let status = match result {
-            Ok(PreparedComponent { capabilities, .. }) => {
-                share.switch(cx, hosted, Loaded { record: Arc::clone(&record), capabilities });
+            Ok(PreparedComponent { capabilities, sources, .. }) => {
+                let record = Arc::clone(&record);
+                share.switch(cx, hosted, Loaded { record, capabilities, sources });
                 LoadStatus::Loaded
             }
             Err(PreparationError::Denied(reason)) => {

@@ -145,9 +145,14 @@ impl HostedAgents {
         let CallKey { from, call, attempt } = key;
         let caller = cx.view.node(from).map_or_else(Incarnation::default, |node| node.incarnation);
         let input = spec.input();
+        let mut content_type = spec.content_type;
+        // The interface of agents has no field for a broadcast's swarm, which a worker expects.
+        if let Some(broadcast) = spec.broadcast.as_ref().filter(|_| self.is_from_source(index)) {
+            content_type = format!("{content_type}; quorate-swarm={}", broadcast.swarm);
+        }
         let order = WorkOrder {
             agent: index,
-            version: self.versions.for_capability(cx.config, index, spec.capabilities.first()),
+            version: self.version_for(cx, index, spec.capabilities.first()),
             incarnation,
             task: None,
             token: None,
@@ -155,7 +160,7 @@ impl HostedAgents {
             id: format!("{from}-{caller}-{call}"),
             attempt,
             capability: spec.capabilities.first().cloned().unwrap_or_default(),
-            content_type: spec.content_type,
+            content_type,
             input,
             trace: spec.trace,
             parent: spec.parent,
@@ -164,6 +169,7 @@ impl HostedAgents {
             http: spec.http.map(|http| Box::new(http.head)),
             session: None,
             state: None,
+            lease: None,
         };
         let (work, deadline, queued) =
             (self.next_work_id(), now + timeout, start_within.and(budget));
@@ -224,7 +230,7 @@ impl HostedAgents {
     /// Starts a call that has waited, on the version that its agent has now.
     fn deliver_call(&self, cx: &mut Ctx<'_>, work: WorkId) {
         let Some(order) = self.calls.table.get(&work).map(|call| &call.order) else { return };
-        let version = self.versions.for_capability(cx.config, order.agent, Some(&order.capability));
+        let version = self.version_for(cx, order.agent, Some(&order.capability));
         cx.emit(Effect::StartWork(work, Box::new(WorkOrder { version, ..order.clone() })));
     }
 

@@ -14,6 +14,7 @@ use quorate_ledger::{
     FEATURE_LEVEL_SWARMS, REPLICA_STOPPED,
 };
 use quorate_types::agent::{AgentOptions, Registration};
+use quorate_types::deployment::{DeploymentRequest, SourceVersion};
 use quorate_types::error::legacy;
 use quorate_types::feature_level::FEATURE_LEVEL_LONG_LABELS;
 use quorate_types::plugin::SignatureStatus;
@@ -111,8 +112,11 @@ impl HostedAgents {
         let request = if cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
             let (standby_for, plugin) = (local.standby_for.clone(), Some(local.plugin.clone()));
             let (deployment, swarms) = (local.deployment.clone(), local.swarms.clone());
-            let options = AgentOptions { deployment, swarms, ..AgentOptions::default() };
-            let profile = local.profile.clone();
+            let queues = SourceVersion::all_queues(&local.profile.sources);
+            let options = AgentOptions { deployment, swarms, queues, ..AgentOptions::default() };
+            let mut profile = local.profile.clone();
+            // A deployment may serve fewer capabilities than its source has handlers for.
+            profile.pausing.retain(|name| spec.capabilities.names().contains(name));
             Request::RegisterAgent(Registration { spec, standby_for, plugin, options, profile })
         } else {
             Request::Register(spec)
@@ -419,6 +423,12 @@ impl HostedAgents {
         sent: Operation,
         result: OpResult,
     ) {
+        if let Some(Request::Deployment(DeploymentRequest::ReportVersions(report))) =
+            sent.as_request()
+            && result.is_ok()
+        {
+            self.on_versions_reported(report);
+        }
         // These requests are made again for as long as their cause lasts.
         if matches!(
             sent.as_request(),

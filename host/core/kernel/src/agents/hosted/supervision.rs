@@ -4,9 +4,9 @@
 //! After one crash, an agent simply runs its next work in a fresh instance. That costs microseconds,
 //! and a poison task must not take the agent away from everyone else. Only consecutive crashes on
 //! different work *restart* the agent: it is retired in the log, its tasks are reassigned, and it
-//! registers again after a pause, along with the group members that the rule selects. A group that
-//! restarts too often is suspended for a long time. Unlike in OTP that is not permanent, because
-//! the cause may have been one client's bad input, and other clients need the agents.
+//! registers again after a pause, along with the group members that the rule selects. Unlike in
+//! OTP, the supervisor never gives up, and the pause stays short. In Python and JavaScript an
+//! uncaught exception is a crash, so the cause is often an outage of some other service.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use quorate_types::{TaskId, Time, TraceId};
 
 use crate::io::{CRASH_WINDOW, CRASHES_MAX, RestartRule, Supervisor};
 
-/// Restarts within `RESTART_WINDOW` after which the next one suspends the group for that long.
-const RESTARTS_MAX: usize = 3;
+/// The earlier restarts within `RESTART_WINDOW` that lengthen the pause.
+const DOUBLINGS_MAX: usize = 2;
 const RESTART_WINDOW: Duration = Duration::from_secs(600);
 /// The pause of the first restart, which doubles with each further one.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -119,10 +119,7 @@ impl Supervision {
         }
         own.clear();
         restarts.retain(|when| now.since(*when) <= RESTART_WINDOW);
-        if restarts.len() >= RESTARTS_MAX {
-            restarts.clear();
-            return Some(Restart { agents: rules.agents.clone(), pause: RESTART_WINDOW });
-        }
+        restarts.drain(..restarts.len().saturating_sub(DOUBLINGS_MAX));
         let doublings = u32::try_from(restarts.len()).unwrap_or(u32::MAX);
         restarts.push(now);
         let position = rules.agents.iter().position(|other| *other == index).unwrap_or_default();
@@ -194,14 +191,14 @@ mod tests {
     }
 
     #[test]
-    fn pause_doubles_then_group_is_suspended() {
+    fn pause_doubles_but_stays_short() {
         let mut all = group(RestartRule::One);
-        let crashes = (0..8).filter_map(|second| all.on_crash(at(second), 3, task(second)));
+        let crashes = (0..10).filter_map(|second| all.on_crash(at(second), 3, task(second)));
         let restarts: Vec<_> = crashes.map(Some).collect();
-        let long = restart(&[1, 0, 3], 600);
-        assert_eq!(restarts, [restart(&[3], 1), restart(&[3], 2), restart(&[3], 4), long]);
-        assert_eq!(all.on_crash(at(700), 3, task(8)), None, "the count was reset");
-        assert_eq!(all.on_crash(at(701), 3, task(9)), restart(&[3], 1));
+        assert_eq!(restarts, [1, 2, 4, 4, 4].map(|seconds| restart(&[3], seconds)));
+
+        assert_eq!(all.on_crash(at(700), 3, task(10)), None);
+        assert_eq!(all.on_crash(at(701), 3, task(11)), restart(&[3], 1), "the count was reset");
     }
 
     #[test]

@@ -10,6 +10,7 @@ use quorate_types::worker::{AttemptEnd, Deferral, FEATURE_LEVEL_HANDLERS, Worker
 use quorate_types::{GroupId, Payload, Reply, Request, RequestError, TaskId, Token};
 
 use super::running_tasks::Phase;
+use super::sources::LeaseVersion;
 use super::supervision::CrashCause;
 use super::{HostedAgents, role_of};
 use crate::agents::{REDELIVERY_DELAY_MIN, Starts, attested};
@@ -24,6 +25,9 @@ const RUN_TIMEOUT_DEFAULT: Duration = Duration::from_secs(600);
 const RECORD_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// An overloaded node holds a task this long before it returns the task for another node.
 const OVERLOAD_HOLD: Duration = Duration::from_secs(10);
+/// The delay of a task whose lease names an outdated version, for each of its attempts. A deploy
+/// settles within a commit or two, unless a node cannot load it.
+const OUTDATED_DELAY_MS: u64 = 50;
 
 impl HostedAgents {
     /// Starts the tasks that are leased to an agent and do not run yet.
@@ -75,11 +79,29 @@ impl HostedAgents {
         }
     }
 
-    fn deliver_task(&self, cx: &mut Ctx<'_>, work: WorkId, index: usize, grant: LeasedTask) {
+    fn deliver_task(&mut self, cx: &mut Ctx<'_>, work: WorkId, index: usize, grant: LeasedTask) {
+        let LeaseView { task, token, .. } = grant.lease;
+        let (version, whole_lease) = match self.version_of_lease(cx, index, &grant) {
+            LeaseVersion::Component(version) => (version, None),
+            LeaseVersion::Source(version) => {
+                // A worker node has no journals. Nothing is delivered again after it has run.
+                let shard = cx.view.shard_of(task).filter(|_shard| !cx.is_worker());
+                let journal = shard.and_then(|shard| shard.short_journal(task));
+                (version, Some(Box::new(LeasedTask { journal, ..grant.clone() })))
+            }
+            LeaseVersion::Outdated => {
+                let reason = "the deployment is changing its version".to_owned();
+                let delay_ms = OUTDATED_DELAY_MS * u64::from(grant.lease.attempt.min(20));
+                let deferral = Deferral { task, token, delay_ms, reason };
+                let request = Request::Worker(WorkerRequest::DeferTask(deferral));
+                return self.record_result(cx, work, request);
+            }
+        };
+
         let LeasedTask { lease, spec, state, .. } = grant;
         let order = WorkOrder {
             agent: index,
-            version: self.versions.for_capability(cx.config, index, spec.capabilities.first()),
+            version,
             incarnation: lease.incarnation,
             task: Some(lease.task),
             token: Some(lease.token),
@@ -95,6 +117,7 @@ impl HostedAgents {
             http: None,
             session: spec.session.map(|target| target.name),
             state,
+            lease: whole_lease,
         };
         cx.emit(Effect::StartWork(work, Box::new(order)));
     }

@@ -151,11 +151,11 @@ fn crashing_replica_pauses_on_its_node_until_it_is_deployed_again() {
         let spec = CallSpec { trace: TraceId(number.into()), idempotent: false, ..call("cry") };
         env.feed(Input::Call { id: CallId(number), spec: Box::new(spec) });
         env.finish_all(&crash);
-        env.advance(if number % 5 == 4 { 5 * SECOND } else { Duration::ZERO });
+        env.advance(if number % 5 == 4 && number < 19 { 5 * SECOND } else { Duration::ZERO });
     }
     let view = env.deployed();
     assert_eq!(view.state, DeploymentState::Waiting, "{view:?}");
-    assert!(view.reason.is_some_and(|reason| reason.contains("comes back in 600 s")));
+    assert!(view.reason.is_some_and(|reason| reason.contains("comes back in 4 s")));
     env.change(deploy(count(1)));
     assert_eq!(env.deployed().state, DeploymentState::Running);
 }

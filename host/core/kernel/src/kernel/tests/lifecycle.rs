@@ -156,33 +156,28 @@ fn grouped_agents_register_in_order() {
 }
 
 #[test]
-fn repeated_restarts_suspend_group_until_timeout_or_upgrade() {
+fn agent_returns_within_seconds_of_a_long_series_of_crashes() {
     let mut env = Harness::with_agents(&["echo"]);
     let rule = RestartRule::One;
     let strict =
         Supervisor { agents: vec![0], rule, crashes_max: 1, window: Duration::from_secs(10) };
     env.kernel.subsystems.agents.hosted.set_supervisor(1, strict);
-    let crash_four_times = |env: &mut Harness| {
-        for _restart in 0..4 {
-            env.submit("echo");
-            env.finish_all(&crash());
-            env.advance(Duration::from_secs(5));
-        }
+    let crash_once = |env: &mut Harness| {
+        env.submit("echo");
+        env.finish_all(&crash());
     };
-    crash_four_times(&mut env);
-    let (incarnation, ended) = env.incarnations().remove(0);
-    assert_eq!(incarnation, 4);
-    assert!(ended.is_some_and(|why| why.contains("unreachable") && why.contains("in 600 s")));
-    env.apply(node_down());
-    env.advance(Duration::from_secs(590));
-    assert_eq!(env.incarnations()[0].0, 4, "the suspension outlasts the node's incarnation");
-    env.advance(Duration::from_secs(10));
-    assert_eq!(env.incarnations(), [(5, None)], "the suspension ends");
 
-    crash_four_times(&mut env);
-    assert_eq!(env.incarnations()[0].0, 8);
+    for restarts in 1..=6 {
+        crash_once(&mut env);
+        env.advance(Duration::from_secs(5));
+        assert_eq!(env.incarnations(), [(restarts + 1, None)]);
+    }
+
+    crash_once(&mut env);
+    let (_incarnation, ended) = env.incarnations().remove(0);
+    assert!(ended.is_some_and(|why| why.contains("unreachable") && why.contains("in 4 s")));
     env.apply(activate("fixed"));
-    assert_eq!(env.incarnations(), [(9, None)]);
+    assert_eq!(env.incarnations(), [(8, None)], "a new version ends the pause");
 }
 
 #[test]

@@ -57,13 +57,13 @@ impl Journals {
         }
         let must_wait = self.start_retry(task.id, &mut cx.store.journal_blobs());
 
-        // The code that a dead letter was tied to is what the retry should get away from.
-        if has_ended {
-            task.update_run(|run| {
-                run.tie = None;
+        task.update_run(|run| {
+            // The code that the run has failed on is what the retry should get away from.
+            run.tie = None;
+            if has_ended {
                 run.cancel = None;
-            });
-        }
+            }
+        });
 
         let stage = if must_wait { Phase::Suspended } else { Phase::Queued };
         cx.start_over(task, stage, "retried by its owner");

@@ -147,6 +147,9 @@ fn tags_of(agent: Option<&Agent>) -> Vec<Tag<'_>> {
     tags.extend(options.queues.is_empty().then_some(Tag::AnyQueue));
     tags.extend(options.queues.iter().map(|name| Tag::Queue(name)));
     tags.extend(agent.profile.version.as_deref().map(Tag::Version));
+    // The first is `version`.
+    tags.extend(agent.profile.sources.iter().skip(1).map(|source| Tag::Version(&source.name)));
     tags.sort_unstable();
+    tags.dedup();
     tags
 }

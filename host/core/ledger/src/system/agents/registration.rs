@@ -7,10 +7,12 @@
 use std::sync::Arc;
 
 use quorate_types::agent::Registration;
+use quorate_types::deployment::{ReplicaVersions, SourceVersion};
 use quorate_types::feature_level::{
     FEATURE_LEVEL_DRAINS, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_MOVES,
 };
 use quorate_types::recovery::Loss;
+use quorate_types::routing::AgentProfile;
 use quorate_types::{AgentId, AgentSpec, EventKind, Incarnation, NodeId, RequestError};
 
 use super::{Agents, Tag};
@@ -18,10 +20,12 @@ use crate::command::{AgentMove, RetireAgent, SetCapabilities};
 use crate::limits::{BUSY_RETRY_MS, check_agent, clip};
 use crate::outcome::{Outcome, StepResult};
 use crate::system::context::Ctx;
+use crate::system::deployments::check_sources;
 use crate::system::drains::Drains;
 use crate::system::members::MemberList;
 use crate::system::nodes::{Hosts, Nodes};
 use crate::system::records::{Agent, Node, Retired};
+use crate::system::swarms::Swarms;
 
 /// Returns whether a running hosted agent registered without its plugin's name, before the feature
 /// level allowed it. Adding the name does not start a new incarnation.
@@ -156,12 +160,7 @@ impl Agents {
         change: SetCapabilities,
     ) -> StepResult {
         let SetCapabilities { agent: id, incarnation, capabilities } = change;
-        let agent = self.find(id)?;
-        if agent.incarnation != incarnation || agent.retired.is_some() {
-            return Err(RequestError::Conflict(format!(
-                "incarnation {incarnation} of agent {id} has ended; register it again"
-            )));
-        }
+        let agent = self.find_live(id, incarnation)?;
         let spec = AgentSpec { capabilities, ..agent.spec.clone() };
         check_agent(&spec)?;
 
@@ -171,6 +170,48 @@ impl Agents {
         self.store(agent.with_inherited());
         cx.events.push(EventKind::AgentUp { agent: id, incarnation, node, name });
         Ok(Outcome::Done)
+    }
+
+    /// Changes the versions that a replica serves, without ending its incarnation.
+    pub(in crate::system) fn set_versions(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        report: ReplicaVersions,
+        all_swarms: &Swarms,
+    ) -> Result<(), RequestError> {
+        let ReplicaVersions { agent: id, incarnation, versions, slots, swarms } = report;
+        let before = self.find_live(id, incarnation)?;
+        check_sources(&before.options, &versions)?;
+
+        let mut agent = Agent::clone(before);
+        agent.spec.slots = slots;
+        agent.options.queues = SourceVersion::all_queues(&versions);
+        agent.profile = AgentProfile::of_sources(versions);
+        check_agent(&agent.spec)?;
+        if let Some(swarms) = swarms {
+            agent.options.swarms = swarms;
+            agent.options = all_swarms.with_joined(self, &agent.spec, agent.options)?;
+        }
+
+        // Paused runs try a version that has come up since they began to fail.
+        if agent.profile.version != before.profile.version {
+            agent.registered = agent.profile.describes_runs().then_some(cx.at.civil);
+        }
+
+        let (node, name) = (agent.spec.node, agent.spec.name.clone());
+        self.store(agent);
+        cx.events.push(EventKind::AgentUp { agent: id, incarnation, node, name });
+        Ok(())
+    }
+
+    fn find_live(&self, id: AgentId, incarnation: Incarnation) -> Result<&Agent, RequestError> {
+        let agent = self.find(id)?;
+        if agent.incarnation != incarnation || agent.retired.is_some() {
+            return Err(RequestError::Conflict(format!(
+                "incarnation {incarnation} of agent {id} has ended; register it again"
+            )));
+        }
+        Ok(agent)
     }
 
     /// Retires an agent that left or crashed.

@@ -14,7 +14,7 @@ use quorate_types::{Digest, NodeId, PolicyEpoch, RequestError};
 use crate::tests::fixture::{N1, World, agent, member, worker};
 use crate::{
     Activate, ClusterCommand, DeploymentCommand, NewDeployment, NodeDown, Offer, Outcome, Revert,
-    SystemCommand,
+    SystemCommand, UnusedVersions,
 };
 
 const KEY: PublisherKey = PublisherKey::new([7; 32]);
@@ -28,7 +28,14 @@ fn digest(version: u32) -> Digest {
 }
 
 fn new(spec: DeploymentSpec) -> NewDeployment {
-    NewDeployment { id: id(), plugin: "crier".to_owned(), digest: digest(1), origin: None, spec }
+    NewDeployment {
+        id: id(),
+        plugin: "crier".to_owned(),
+        digest: digest(1),
+        origin: None,
+        spec,
+        from_source: false,
+    }
 }
 
 fn deploy(new: NewDeployment) -> SystemCommand {
@@ -337,6 +344,39 @@ fn apply_and_rollback_change_the_component_of_deployments() {
     world.apply(apply(2));
     assert_eq!(world.deployed().digest, digest(2), "the slot already had this version");
     assert_eq!(world.replica_nodes(), [1]);
+}
+
+#[test]
+fn deployment_from_source_keeps_a_limited_number_of_versions() {
+    let mut world = cluster();
+    let source = |version| {
+        deploy(NewDeployment { digest: digest(version), from_source: true, ..new(count(1)) })
+    };
+    let record = |world: &World| world.ledger.deployment(&id()).expect("a deployment").clone();
+    let free = |revision, version| {
+        let unused = UnusedVersions { id: id(), revision, digests: vec![digest(version)] };
+        SystemCommand::Deployment(DeploymentCommand::Free(unused))
+    };
+
+    (1..=17).for_each(|version| _ = world.apply(source(version)));
+    assert_eq!(record(&world).kept, Vec::from_iter((1..=16).rev().map(digest)));
+    assert!(world.ledger.refers_to(&digest(1)));
+    let refusal = world.refusal(source(18)).to_string();
+    assert!(refusal.contains("keeps 16 earlier versions"), "{refusal}");
+
+    // A version that was found unused may have been deployed again since.
+    let earlier = record(&world).revision;
+    world.apply(source(1));
+    world.apply(source(17));
+    world.apply(free(earlier, 1));
+    assert_eq!(record(&world).kept.len(), 16);
+
+    world.apply(free(record(&world).revision, 1));
+    assert!(!world.ledger.refers_to(&digest(1)));
+    world.apply(source(18));
+
+    world.apply(deploy(new(count(1))));
+    assert_eq!(record(&world).kept, [], "a component keeps no versions");
 }
 
 #[test]

@@ -28,7 +28,14 @@ fn deploy(namespace: &str, value: &str) -> SystemCommand {
     let mount = quorate_types::deployment::Mount::new(Digest::of(namespace.as_bytes()), false);
     spec.mounts.insert("/data".to_owned(), mount);
     let (id, digest) = (DeploymentName::new(namespace, "app"), Digest::of(b"component"));
-    let new = NewDeployment { id, plugin: "app".to_owned(), digest, origin: None, spec };
+    let new = NewDeployment {
+        id,
+        plugin: "app".to_owned(),
+        digest,
+        origin: None,
+        spec,
+        from_source: false,
+    };
     SystemCommand::Deployment(DeploymentCommand::Deploy(Box::new(new)))
 }
 

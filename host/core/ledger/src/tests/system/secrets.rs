@@ -34,7 +34,14 @@ fn reencrypt(name: &str, version: u8) -> SystemCommand {
 
 fn deploy_spec(name: &str, spec: DeploymentSpec) -> SystemCommand {
     let (id, plugin) = (DeploymentName::new("default", name), name.to_owned());
-    let new = NewDeployment { id, plugin, digest: Digest::of(b"code"), origin: None, spec };
+    let new = NewDeployment {
+        id,
+        plugin,
+        digest: Digest::of(b"code"),
+        origin: None,
+        spec,
+        from_source: false,
+    };
     SystemCommand::Deployment(DeploymentCommand::Deploy(Box::new(new)))
 }
 

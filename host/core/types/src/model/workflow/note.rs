@@ -34,6 +34,8 @@ pub const ABORTED: &str = "$aborted/";
 pub const DOUBT: &str = "$doubt/";
 /// `$events/N`: the hashes of the events outside steps, from the Nth on.
 pub const EVENTS: &str = "$events/";
+/// A component has run steps at once, which its replay cannot order. The value is a message in JSON.
+pub const OVERLAP: &str = "$overlap";
 
 /// Whether an entry is a note.
 pub fn is_note(name: &str) -> bool {
@@ -56,7 +58,7 @@ pub fn retried_step(name: &str) -> Option<&str> {
 
 /// Whether this is one of the notes that require feature level 27. Each has the kind of a step.
 pub fn is_about_run(name: &str) -> bool {
-    [FAILED, SAVE, ABORTED, DOUBT, EVENTS].iter().any(|prefix| name.starts_with(prefix))
+    [FAILED, SAVE, ABORTED, DOUBT, EVENTS, OVERLAP].iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// The failed tries and the step of a [`FAILED`] note.

@@ -15,7 +15,10 @@ use crate::agent::{
     AgentDetail, AgentPage, AgentQuery, AgentSpec, Promote, Promoted, Registration,
 };
 use crate::agent_log::{LogLine, LogQuery};
-use crate::deployment::{DeploymentName, DeploymentRequest, DeploymentView};
+use crate::deployment::{
+    CheckedComponent, DeploymentName, DeploymentRequest, DeploymentSpec, DeploymentView,
+    KeptVersion,
+};
 use crate::doctor::NodeFacts;
 use crate::error::RequestError;
 use crate::id::{AgentId, Digest, Incarnation, NodeId, PolicyEpoch, TaskId, Token};
@@ -227,6 +230,10 @@ table! {
         Request::Deployment(DeploymentRequest::List(namespace, read)), Reply::Deployments(it) => it;
     deployment(name: DeploymentName, read: Consistency) -> Vec<DeploymentView> =
         Request::Deployment(DeploymentRequest::Get(name, read)), Reply::Deployments(it) => it;
+    check_deployment(name: DeploymentName, digest: crate::Digest, spec: Box<DeploymentSpec>) -> CheckedComponent =
+        Request::Deployment(DeploymentRequest::Check(name, digest, spec)), Reply::CheckedComponent(it) => it;
+    kept_versions(name: DeploymentName) -> Vec<KeptVersion> =
+        Request::Deployment(DeploymentRequest::KeptVersions(name)), Reply::KeptVersions(it) => it;
     agent_logs(node: NodeId, query: LogQuery) -> Vec<LogLine> =
         Request::Deployment(DeploymentRequest::Logs(node, query)), Reply::AgentLogs(it) => it;
     swarms(namespace: Option<String>, read: Consistency) -> Vec<SwarmSummary> =

@@ -215,6 +215,7 @@ impl Check<'_> {
             // The leader also checks that the node has a replica before it decrypts.
             Request::Deployment(DeploymentRequest::Get(name, _)) | Request::Secret(SecretRequest::Fetch(name)) =>
                 self.namespace(&name.namespace),
+            Request::Deployment(DeploymentRequest::KeptVersions(name)) => self.namespace(&name.namespace),
             Request::Deployment(DeploymentRequest::Logs(_node, query)) => self.namespace(&query.namespace),
 
             // Keys. The ledger refuses a write with a lease of another namespace.
@@ -230,6 +231,7 @@ impl Check<'_> {
             Request::SetAddress(node, _address) => self.own(*node),
             Request::SetCapabilities { agent, .. } => self.look_up([OwnAgent(*agent)]),
             Request::AgentKv(agent, _, write) => self.namespace(&write.namespace).and_then(|()| self.look_up([OwnAgent(*agent)])),
+            Request::Deployment(DeploymentRequest::ReportVersions(report)) => self.look_up([OwnAgent(report.agent)]),
             Request::Deployment(DeploymentRequest::Report(name, report)) =>
                 self.namespace(&name.namespace).and_then(|()| self.own(report.node)),
             Request::AuditDenial { subject, .. } if subject.ends_with(&format!(" at node {}", self.member)) => Ok(()),
@@ -253,7 +255,7 @@ impl Check<'_> {
             | Request::Schedule(ScheduleRequest::Replace(_))
             | Request::Quota(QuotaRequest::Change(_) | QuotaRequest::ChangeIn(..))
             | Request::SetLiveness(_) | Request::Promote(Promote::Standby(_), _) | Request::AuditDenial { .. }
-            | Request::Deployment(DeploymentRequest::Deploy(..) | DeploymentRequest::Scale(..) | DeploymentRequest::Undeploy(_))
+            | Request::Deployment(DeploymentRequest::Deploy(..) | DeploymentRequest::Check(..) | DeploymentRequest::Scale(..) | DeploymentRequest::Undeploy(_))
             | Request::Secret(SecretRequest::Encrypt(..) | SecretRequest::Set(..) | SecretRequest::Remove(_))
             | Request::Secret(SecretRequest::Rotate(_) | SecretRequest::Reencrypt)
             | Request::ApplyPolicy { .. } | Request::ControlRollout { .. } | Request::PreparePolicy { .. }

@@ -12,7 +12,7 @@ use crate::agent::{
 };
 use crate::agent_log::LogLine;
 use crate::attestation::AttemptResult;
-use crate::deployment::{DeploymentRequest, DeploymentView};
+use crate::deployment::{CheckedComponent, DeploymentRequest, DeploymentView, KeptVersion};
 use crate::doctor::NodeFacts;
 use crate::error::RequestError;
 use crate::id::{AgentId, Digest, GroupId, Incarnation, NodeId, PolicyEpoch, TaskId, Token};
@@ -378,6 +378,10 @@ pub enum Reply {
     MemberDetails(Vec<MemberDetail>),
     /// To a read of deployments.
     Deployments(Vec<DeploymentView>),
+    /// To `DeploymentRequest::Check`.
+    CheckedComponent(CheckedComponent),
+    /// To `DeploymentRequest::KeptVersions`.
+    KeptVersions(Vec<KeptVersion>),
     /// To a read of agents' logs, oldest first.
     AgentLogs(Vec<LogLine>),
     /// To a read of queues.

@@ -242,6 +242,12 @@ impl Request {
                 read("reading deployments", OwnCopy),
             Self::Deployment(DeploymentRequest::Logs(..)) =>
                 op("reading the logs of agents", WORKERS, VIEWER, UNAUDITED, Other),
+            Self::Deployment(read @ DeploymentRequest::KeptVersions(..)) =>
+                op("reading the versions of a deployment", read.level(), VIEWER, UNAUDITED, Other),
+            Self::Deployment(check @ DeploymentRequest::Check(..)) =>
+                op("checking a component", check.level(), OPERATOR, UNAUDITED, Other),
+            Self::Deployment(report @ DeploymentRequest::ReportVersions(_)) =>
+                op("a deployment from source", report.level(), NODE, UNAUDITED, Other),
             Self::Deployment(DeploymentRequest::Report(..)) =>
                 op("this deployment", WORKERS, NODE, AUDITED, Command),
             Self::Deployment(

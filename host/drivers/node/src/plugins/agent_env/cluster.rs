@@ -37,6 +37,10 @@ impl AgentEnvironment {
 }
 
 impl ClusterEnv for AgentEnvironment {
+    fn namespace(&self) -> &str {
+        &self.namespace
+    }
+
     fn identity(&self) -> (&str, Incarnation) {
         (&self.name, self.incarnation)
     }

@@ -90,6 +90,8 @@ fn agent_on(service: &Arc<dyn NodeService>) -> AgentEnvironment {
         variables: Arc::default(),
         role: None,
         action_limits: ActionLimits::default(),
+        is_stopping: Arc::default(),
+        on_request: None,
     }
 }
 

@@ -48,6 +48,7 @@ fn order() -> WorkOrder {
         http: None,
         session: None,
         state: None,
+        lease: None,
         agent: 0,
         version: Digest::default(),
         incarnation: Incarnation(1),

@@ -49,8 +49,37 @@ const commands = {
   concurrent: () => Promise.all([1, 2, 3, 4].map(() => text("/barrier"))),
   async many() {
     let succeeded = 0;
-    for (let i = 0; i < 300; i++) succeeded += (await request("/echo")).ok;
+    for (let i = 0; i < 1500; i++) succeeded += (await request("/echo")).ok;
     return succeeded;
+  },
+  // Together, these bodies are larger than an instance's memory.
+  async manyUploads() {
+    const body = new Uint8Array(1_000_000);
+    for (let i = 0; i < 300; i++) await post("/discard", body);
+    return "sent";
+  },
+  async abortCloses() {
+    const controller = new AbortController();
+    await request("/watched", { signal: controller.signal });
+    controller.abort();
+    return text("/await-close");
+  },
+  async throwIfAborted() {
+    try {
+      AbortSignal.abort(new RangeError()).throwIfAborted();
+      return "not thrown";
+    } catch (error) {
+      await sleep(1);
+      return error.name;
+    }
+  },
+  // The engine's own way to read a blob would wait for the end of the other request.
+  async blobDuringRequest() {
+    const controller = new AbortController();
+    const silent = errorName(request("/silent", { signal: controller.signal }));
+    const { length } = await new Response(new Blob(["a".repeat(100_000)])).text();
+    controller.abort();
+    return [length, await silent];
   },
   gzip: () => text("/gzip"),
   cut: () => Promise.all(["/cut-chunked", "/cut-length", "/cut-gzip"].map((path) => errorName(text(path)))),

@@ -1,0 +1,205 @@
+//! A worker's source, embedded in the component of its interpreter.
+//!
+//! The source is the custom section `quorate:source`, which only other custom sections may follow.
+//! A signature is one of those, so it covers the source. The section holds:
+//!
+//! | Bytes | Content |
+//! |---|---|
+//! | 4 | The length of the description, little-endian |
+//! | that length | A [`Description`] in JSON. Unknown fields are ignored. |
+//! | the rest | The files, in the format of [`crate::files::archive`] |
+//!
+//! A node compiles only what precedes the section, so new source needs no compilation.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_types::text::clipped;
+use serde::{Deserialize, Serialize};
+use wasmparser::BinaryReader;
+
+use crate::error::AdmitError;
+use crate::files::archive::Tree;
+
+const SECTION: &str = "quorate:source";
+const CUSTOM_SECTION_ID: u8 = 0;
+/// The magic number, the version and the layer of a component.
+const HEADER: &[u8] = b"\0asm\x0d\0\x01\0";
+
+/// The facts about a worker that a node needs without running it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Description {
+    /// The plugin's name.
+    pub name: String,
+    /// The path of the main file in the archive.
+    pub entry: String,
+    /// The capabilities of its handlers.
+    pub capabilities: Vec<String>,
+    /// The capabilities whose runs pause on failure.
+    #[serde(default)]
+    pub pausing: BTreeSet<String>,
+    /// The queues that it takes tasks from. With none, it serves every queue.
+    #[serde(default)]
+    pub queues: BTreeSet<String>,
+    /// The defaults for its deployment.
+    #[serde(flatten)]
+    pub options: WorkerOptions,
+}
+
+/// The options of a worker that `quorate agent deploy` turns into settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WorkerOptions {
+    /// The tasks and calls that it runs at once.
+    pub concurrency: Option<u32>,
+    /// Its share of work under weighted policies.
+    pub weight: Option<u32>,
+    /// The labels that policies see.
+    pub labels: BTreeMap<String, String>,
+    /// The swarms that it joins.
+    pub swarms: BTreeSet<String>,
+}
+
+/// The parts of a component with a worker's source.
+#[derive(Clone, Debug)]
+pub struct Source<'a> {
+    /// The component without the source.
+    pub interpreter: &'a [u8],
+    /// The description.
+    pub description: Description,
+    /// The files.
+    pub archive: &'a [u8],
+}
+
+fn malformed(reason: impl std::fmt::Display) -> AdmitError {
+    AdmitError::BadDescription {
+        what: format!("a damaged section `{SECTION}` ({})", clipped(reason.to_string(), 200)),
+        expected: "build it again with `quorate plugin build`".to_owned(),
+    }
+}
+
+impl<'a> Source<'a> {
+    /// Splits a component. Returns `None` for one without source, and for bytes that are none.
+    pub fn read(component: &'a [u8]) -> Result<Option<Self>, AdmitError> {
+        let Some(sections) = sections(component) else { return Ok(None) };
+        let mut rest = sections.into_iter();
+        let Some(Section { start, data, .. }) = rest.next() else { return Ok(None) };
+        if rest.any(|section| section.name.is_none_or(|name| name == SECTION)) {
+            return Err(malformed("it is not at the end"));
+        }
+
+        let (length, data) = data.split_first_chunk().ok_or_else(|| malformed("it is empty"))?;
+        let parts = data.split_at_checked(u32::from_le_bytes(*length) as usize);
+        let (description, archive) = parts.ok_or_else(|| malformed("it is cut short"))?;
+        let description: Description = serde_json::from_slice(description).map_err(malformed)?;
+        Tree::read(archive).map_err(malformed)?;
+        if !description.pausing.iter().all(|name| description.capabilities.contains(name)) {
+            return Err(malformed("`pausing` names an unknown capability"));
+        }
+
+        Ok(Some(Self { interpreter: &component[..start], description, archive }))
+    }
+
+    /// Joins the parts into one component.
+    pub fn encode(&self) -> Vec<u8> {
+        let description = serde_json::to_vec(&self.description).unwrap_or_default();
+        let description_length = u32::try_from(description.len()).unwrap_or(u32::MAX);
+
+        let mut body = Vec::new();
+        push_length(&mut body, SECTION.len());
+        body.extend(SECTION.as_bytes());
+        body.extend(description_length.to_le_bytes());
+        body.extend(description);
+        body.extend(self.archive);
+
+        let mut component = self.interpreter.to_vec();
+        component.push(CUSTOM_SECTION_ID);
+        push_length(&mut component, body.len());
+        component.extend(body);
+        component
+    }
+}
+
+/// Appends a number in LEB128.
+fn push_length(out: &mut Vec<u8>, mut length: usize) {
+    loop {
+        let low = u8::try_from(length & 0x7f).unwrap_or_default();
+        length >>= 7;
+        if length == 0 {
+            return out.push(low);
+        }
+        out.push(low | 0x80);
+    }
+}
+
+struct Section<'a> {
+    start: usize,
+    /// Only a custom section has a name.
+    name: Option<&'a str>,
+    data: &'a [u8],
+}
+
+/// The top-level sections from the source on, unless the component is malformed.
+fn sections(component: &[u8]) -> Option<Vec<Section<'_>>> {
+    let mut reader = BinaryReader::new(component.strip_prefix(HEADER)?, 0);
+    let mut sections = Vec::new();
+    while !reader.eof() {
+        let start = HEADER.len() + reader.current_position();
+        let id = reader.read_u8().ok()?;
+        let length = reader.read_var_u32().ok()? as usize;
+        let mut body = BinaryReader::new(reader.read_bytes(length).ok()?, 0);
+
+        let name = if id == CUSTOM_SECTION_ID { Some(body.read_string().ok()?) } else { None };
+        let data = body.read_bytes(body.bytes_remaining()).ok()?;
+        if name == Some(SECTION) || !sections.is_empty() {
+            sections.push(Section { start, name, data });
+        }
+    }
+    Some(sections)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const EMPTY_ARCHIVE: &[u8] = &[0; 1024];
+
+    fn source() -> Source<'static> {
+        let capabilities = vec!["x".repeat(100), "y".repeat(100)];
+        let description =
+            Description { name: "app".to_owned(), capabilities, ..Description::default() };
+        Source { interpreter: HEADER, description, archive: EMPTY_ARCHIVE }
+    }
+
+    #[test]
+    fn source_is_found_before_other_custom_sections() {
+        let signed = [&source().encode()[..], b"\0\x02\x01s"].concat();
+
+        let found = Source::read(&signed).unwrap().unwrap();
+
+        assert_eq!(found.description, source().description);
+        assert_eq!((found.interpreter, found.archive), (HEADER, EMPTY_ARCHIVE));
+        assert!(Source::read(HEADER).unwrap().is_none());
+    }
+
+    #[test]
+    fn code_or_more_source_after_the_source_is_refused() {
+        let component = source().encode();
+        let with_code = [&component[..], b"\x01\0"].concat();
+        let twice = Source { interpreter: &component, ..source() }.encode();
+
+        for bad in [with_code, twice] {
+            assert!(Source::read(&bad).unwrap_err().to_string().contains("not at the end"));
+        }
+    }
+
+    #[test]
+    fn damage_never_yields_a_part_of_the_source() {
+        let component = source().encode();
+        for length in 0..component.len() {
+            assert!(!matches!(Source::read(&component[..length]), Ok(Some(_))), "{length}");
+        }
+
+        let cut_archive = Source { archive: &EMPTY_ARCHIVE[..600], ..source() }.encode();
+        assert!(Source::read(&cut_archive).is_err());
+    }
+}

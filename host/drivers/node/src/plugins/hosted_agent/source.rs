@@ -1,0 +1,126 @@
+//! Runs the work of a worker from source.
+//!
+//! Its instances outlive cancelled work, so each attempt runs in a task of its own that holds the
+//! slot. One replica serves several versions, whose idle instances share its slots.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_kernel::WorkOrder;
+use quorate_types::progress::{AgentUpdate, Listener, ReadPosition};
+use quorate_types::{Digest, Payload};
+use quorate_wasm::agent::Completion;
+use quorate_wasm::{AgentComponent, AgentFault, AgentInstance, Level, Work};
+use tokio::sync::{Notify, watch};
+
+use super::{HostedAgent, Identity, Idle, role_of, work_of};
+
+/// The delay of work that arrives before the node's API is ready.
+const STARTING_RETRY_MS: u64 = 100;
+
+impl HostedAgent {
+    /// Like [`Self::work`]. A task that has reported its end never returns: the node cancels it once
+    /// it sees that the lease has ended.
+    pub(crate) async fn work_from_source(
+        self: Arc<Self>,
+        component: Arc<AgentComponent>,
+        mut order: WorkOrder,
+        (listener, position): (Listener, ReadPosition),
+        evict: impl Fn(&AgentComponent) -> bool + Send + Sync + 'static,
+    ) -> Result<Completion, AgentFault> {
+        let Some(api) = self.env.shared_env.api() else {
+            return Err(AgentFault::Unavailable(STARTING_RETRY_MS));
+        };
+        let lease = order.lease.take().map(|lease| Payload::Inline(api.lease_json(*lease)));
+        // The node must be able to stop while this work runs.
+        drop(api);
+
+        let is_task = lease.is_some();
+        let permit = self.slot(order.start_within).await?;
+        let of = (Digest::default(), order.incarnation, role_of(&order));
+        let work = work_of(order);
+        let work = Work { input: lease.unwrap_or(work.input), ..work };
+
+        let (_cancel_on_drop, wanted) = watch::channel(());
+        let attempt = tokio::spawn(async move {
+            let _permit = permit;
+            let waiting = self.idle().take_version(&of, &component, self.free.available_permits());
+            let mut instance = match self.ready(&component, waiting, &of, evict).await {
+                Ok(instance) => instance,
+                // The code may fail only for now, and the running attempts must not be restarted.
+                Err(AgentFault::Start(reason)) => return Err(AgentFault::Failed(reason)),
+                Err(fault) => return Err(fault),
+            };
+
+            let mut result = Ok(Payload::default());
+            if wanted.has_changed().is_ok() {
+                // The notification fails only if the node is stopping.
+                listener(AgentUpdate::Started).ok();
+                result = instance.run_worker(work, (listener, position), wanted).await;
+            }
+            if let (Err(AgentFault::Failed(reason)), false) = (&result, instance.is_running()) {
+                self.env.log.keep(Level::Error, reason);
+            }
+
+            let is_served = self.versions.get(&component.digest()).is_some();
+            if is_served && !self.fresh && component.may_keep_idle() {
+                self.idle().give_back(&of, instance);
+            }
+            result
+        });
+
+        let result = attempt.await.map_err(|error| AgentFault::Trapped(error.to_string()))??;
+        if is_task {
+            return std::future::pending().await;
+        }
+        Ok(Completion { result, effects: None })
+    }
+
+    /// Loads the code once, up to its first request, and lets it have no effect.
+    pub(crate) async fn try_load(
+        mut self,
+        component: &Arc<AgentComponent>,
+    ) -> Result<(), AgentFault> {
+        let on_request = Arc::new(Notify::new());
+        self.env.on_request = Some(Arc::clone(&on_request));
+
+        tokio::select! {
+            started = self.try_start(component) => started,
+            () = on_request.notified() => Ok(()),
+        }
+    }
+
+    /// Asks the running workflows to hand themselves over.
+    pub(crate) fn drain(&self) {
+        self.env.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// Drops the idle instances of these versions.
+    pub(crate) fn drop_instances_of(&self, versions: &[Digest]) {
+        self.idle().instances.retain(|it| !versions.contains(&it.component().digest()));
+    }
+}
+
+impl Idle {
+    /// Takes an instance of one version. Without one, it makes space for a new instance, so that
+    /// no more are idle than there are `free_slots`.
+    fn take_version(
+        &mut self,
+        of: &Identity,
+        component: &Arc<AgentComponent>,
+        free_slots: usize,
+    ) -> Option<AgentInstance> {
+        if self.of != *of {
+            *self = Self { of: of.clone(), instances: Vec::new() };
+        }
+
+        let is_same = |instance: &AgentInstance| Arc::ptr_eq(instance.component(), component);
+        if let Some(index) = self.instances.iter().rposition(is_same) {
+            return Some(self.instances.remove(index));
+        }
+        if self.instances.len() > free_slots {
+            self.instances.remove(0);
+        }
+        None
+    }
+}

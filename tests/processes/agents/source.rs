@@ -1,0 +1,207 @@
+//! Deployments from source, with a stand-in for the interpreter. The guest answers with one letter,
+//! and the test reports for it. `tests/hosted` runs the real interpreters.
+
+use quorate_client::CallRequest;
+use quorate_node::source::{Description, Source};
+use quorate_types::deployment::DeploymentName;
+use quorate_types::service::Consistency::Linearizable;
+use quorate_types::{Digest, TaskId, TaskSpec, TaskState};
+use serde_json::{Value, json};
+
+use crate::guests;
+use crate::harness::{
+    TestCluster, assert_mentions, http, read_task, start_all, until_async, write_file,
+};
+
+/// A version's file and its name.
+struct Version {
+    file: String,
+    name: String,
+}
+
+fn version_of(cluster: &TestCluster, interpreter: &[u8], tag: char, handlers: &[&str]) -> Version {
+    let capabilities: Vec<String> = handlers.iter().map(|name| (*name).to_owned()).collect();
+    let description = Description {
+        name: "app".to_owned(),
+        entry: format!("{tag}.py"),
+        pausing: capabilities.iter().cloned().collect(),
+        capabilities,
+        ..Description::default()
+    };
+    let component = Source { interpreter, description, archive: &[0; 1024] }.encode();
+
+    let file = write_file(&cluster.path(""), &format!("{tag}.wasm"), &component);
+    Version { file, name: Digest::of(&component).short() }
+}
+
+fn version(cluster: &TestCluster, letter: char, handlers: &[&str]) -> Version {
+    let handle = format!(
+        "(i32.store8 (i32.const 400) (i32.const {})) (call $inline (i32.const 400) (i32.const 1))",
+        u32::from(letter)
+    );
+    version_of(cluster, &guests::agent(&[], &handle), letter, handlers)
+}
+
+fn deploy(cluster: &TestCluster, version: &Version) {
+    cluster.run(&format!("agent deploy {} --every-node --concurrency 32", version.file));
+}
+
+async fn api(cluster: &TestCluster, path: &str, body: Option<Value>) -> Option<Value> {
+    let url = format!("{}/v1/{path}", cluster.urls()[0]);
+    let request = body.map_or_else(|| http().get(&url), |body| http().post(&url).json(&body));
+    let request = request.bearer_auth(cluster.token()).header("quorate-api-version", "2");
+    let response = request.send().await.ok()?.error_for_status().ok()?;
+    Some(response.json().await.unwrap_or_default())
+}
+
+/// An attempt that holds its lease.
+struct Attempt {
+    task: TaskId,
+    token: Value,
+    version: String,
+}
+
+impl Attempt {
+    async fn of(cluster: &TestCluster, task: TaskId) -> Self {
+        until_async("an attempt", async || {
+            let read = api(cluster, &format!("tasks/{task}"), None).await?;
+            let token = read["lease"].get("token")?.clone();
+            Some(Self { task, token, version: read["run"]["version"].as_str()?.to_owned() })
+        })
+        .await
+    }
+
+    async fn report(&self, cluster: &TestCluster, action: &str, mut body: Value) {
+        body["token"] = self.token.clone();
+        let reported = api(cluster, &format!("tasks/{}/{action}", self.task), Some(body)).await;
+        assert!(reported.is_some(), "{action} of {} was refused", self.task);
+    }
+
+    async fn suspend(&self, cluster: &TestCluster) {
+        let entries = json!([{"name": "go", "signal": true}]);
+        let write = json!({"after": 0, "entries": entries, "suspend": {"on": ["go"]}});
+        self.report(cluster, "journal", write).await;
+    }
+}
+
+async fn begin(cluster: &TestCluster, version: &Version) -> Attempt {
+    until_async("replicas with the version", async || {
+        let agents = api(cluster, "agents?capability=flow", None).await?;
+        let mut up = agents["agents"].as_array()?.iter().filter(|it| it["status"] == "up");
+        up.all(|agent| agent["version"] == *version.name).then_some(())
+    })
+    .await;
+
+    let spec = TaskSpec { capabilities: vec!["flow".to_owned()], ..TaskSpec::default() };
+    let task = cluster.client.submit(spec).await.expect("submitted").id;
+    let attempt = Attempt::of(cluster, task).await;
+    assert_eq!(attempt.version, version.name);
+    attempt
+}
+
+async fn wake(cluster: &TestCluster, task: TaskId) -> Attempt {
+    cluster.client.signal(task, "go", "now".into()).await.expect("signalled");
+    Attempt::of(cluster, task).await
+}
+
+async fn await_kept(cluster: &TestCluster, expected: &[&Version]) {
+    let id = DeploymentName::new("default", "app");
+    until_async("the kept versions", async || {
+        let detail = cluster.client.deployment_detail(&id, Linearizable).await.ok()?;
+        let kept = detail.kept_versions.iter().map(|version| version.digest.short());
+        kept.eq(expected.iter().map(|version| version.name.clone())).then_some(())
+    })
+    .await;
+}
+
+async fn call(cluster: &TestCluster, capability: &str) -> String {
+    let reply = cluster.client.call(&CallRequest::new(capability, "")).await.expect("replied");
+    String::from_utf8_lossy(&reply.body).into_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn runs_stay_with_their_version_through_deploys_and_restarts() {
+    let mut cluster = TestCluster::of(3).await;
+    let first = version(&cluster, 'a', &["flow", "dropped"]);
+    let [unused, second, third] = ['b', 'c', 'd'].map(|it| version(&cluster, it, &["flow"]));
+
+    deploy(&cluster, &first);
+    let old = begin(&cluster, &first).await;
+    old.suspend(&cluster).await;
+    deploy(&cluster, &unused);
+    deploy(&cluster, &second);
+    // This attempt writes to its journal only after a deploy that also changes settings.
+    let slow = begin(&cluster, &second).await;
+    cluster.run(&format!("agent deploy {} --every-node --concurrency 9 --swarm new", third.file));
+    until_async("the new swarm", async || {
+        let swarm = api(&cluster, "swarms/new", None).await?;
+        (swarm["members"].as_array()?.len() == 3).then_some(())
+    })
+    .await;
+    await_kept(&cluster, &[&second, &first]).await;
+    slow.suspend(&cluster).await;
+
+    (0..3).for_each(|node| _ = cluster.kill_node(node).expect("killed"));
+    start_all(&mut cluster).await;
+    let new = begin(&cluster, &third).await;
+    assert_eq!(call(&cluster, "flow").await, "d");
+    assert_eq!(call(&cluster, "dropped").await, "a", "an old run may still need this handler");
+    assert_mentions(&cluster.run("agent deployments app"), &[&first.name, "unfinished runs: 1"]);
+
+    for (task, version) in [(old.task, &first), (slow.task, &second)] {
+        let attempt = wake(&cluster, task).await;
+        assert_eq!(attempt.version, version.name);
+        attempt.report(&cluster, "complete", json!({})).await;
+    }
+    new.report(&cluster, "complete", json!({})).await;
+    await_kept(&cluster, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pause_and_rollback_move_a_run_and_bad_source_changes_nothing() {
+    let cluster = TestCluster::of(1).await;
+    let [faulty, repaired, withdrawn] = ['a', 'b', 'c'].map(|it| version(&cluster, it, &["flow"]));
+    deploy(&cluster, &faulty);
+    let run = begin(&cluster, &faulty).await;
+    run.suspend(&cluster).await;
+    wake(&cluster, run.task).await.report(&cluster, "pause", json!({"reason": "a bug"})).await;
+
+    let broken = version_of(&cluster, &guests::agent_crashing_at_start(), 'x', &["flow"]);
+    let value = write_file(&cluster.path(""), "key", b"hidden");
+    cluster.run(&format!("secret set KEY --file {value}"));
+    for flags in ["", "--secret KEY"] {
+        cluster.exits(&format!("agent deploy {} {flags}", broken.file), 2, &["cannot be deployed"]);
+    }
+    assert_eq!(call(&cluster, "flow").await, "a");
+
+    deploy(&cluster, &repaired);
+    let resumed = Attempt::of(&cluster, run.task).await;
+    assert_eq!(resumed.version, repaired.name);
+    resumed.report(&cluster, "complete", json!({})).await;
+
+    cluster.run(&format!("agent apply {}", withdrawn.file));
+    let run = begin(&cluster, &withdrawn).await;
+    run.suspend(&cluster).await;
+    cluster.run("agent rollback app");
+    begin(&cluster, &repaired).await;
+    assert_eq!(wake(&cluster, run.task).await.version, repaired.name);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn run_waits_for_its_deployment_until_that_is_removed() {
+    let cluster = TestCluster::of(1).await;
+    let [own, other] = ['a', 'b'].map(|it| version(&cluster, it, &["flow"]));
+    deploy(&cluster, &own);
+    let run = begin(&cluster, &own).await;
+    run.suspend(&cluster).await;
+
+    cluster.run("agent scale app 0");
+    cluster.run(&format!("agent deploy {} --name other --concurrency 8", other.file));
+    cluster.client.signal(run.task, "go", "now".into()).await.expect("signalled");
+    // The leader has passed over the older run by the time that it assigns this one.
+    begin(&cluster, &other).await;
+    assert_eq!(read_task(&cluster.client, run.task).await.state, TaskState::Queued);
+
+    cluster.run("agent undeploy app");
+    assert_eq!(Attempt::of(&cluster, run.task).await.version, other.name);
+}
