@@ -1,5 +1,6 @@
 //! Creates, builds and runs plugins on a live node with each language's real toolchain.
 
+mod agent_templates;
 mod balancers;
 mod by_model;
 mod cheapest;

@@ -9,6 +9,7 @@ import (
 	wit "go.bytecodealliance.org/pkg/wit/types"
 	working "wit_component/quorate_agent_working"
 	types "wit_component/quorate_common_types"
+	blobs "wit_component/quorate_host_blobs"
 )
 
 func Describe() working.Descriptor {
@@ -16,10 +17,35 @@ func Describe() working.Descriptor {
 }
 
 func Handle(work working.Work) wit.Result[working.Payload, types.Fault] {
-	if work.Input.Tag() != working.Payload_Inline {
-		return wit.Err[working.Payload](types.MakeFaultInvalid("send the text inline"))
+	input := read(work.Input)
+	if input.IsErr() {
+		return wit.Err[working.Payload](input.Err())
 	}
-	text := work.Input.Inline()
+	text := input.Ok()
 	fmt.Println("shouting", len(text), "bytes")
 	return wit.Ok[working.Payload, types.Fault](working.MakePayloadInline(shout(text)))
+}
+
+// A large input arrives as a reference to a blob.
+func read(payload working.Payload) wit.Result[[]byte, types.Fault] {
+	if payload.Tag() == working.Payload_Inline {
+		return wit.Ok[[]byte, types.Fault](payload.Inline())
+	}
+
+	opened := blobs.ReaderOpen(payload.Blob().F0)
+	if opened.IsErr() {
+		return wit.Err[[]byte](opened.Err())
+	}
+	reader := opened.Ok()
+	defer reader.Drop()
+
+	var content []byte
+	for uint64(len(content)) < reader.Size() {
+		part := reader.Read(1 << 20)
+		if part.IsErr() {
+			return part
+		}
+		content = append(content, part.Ok()...)
+	}
+	return wit.Ok[[]byte, types.Fault](content)
 }
