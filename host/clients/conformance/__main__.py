@@ -28,17 +28,20 @@ from .cases import (
     push,
     reading,
     retry_later,
+    sandbox,
     sharing,
     signals,
     workflows,
 )
-from .table import CASES, CLUSTER_CASES, STYLES, Case
+from .hosted import TRIALS_MAX, HostedTrial, Sandbox
+from .table import CASES, CLUSTER_CASES, HOSTED_STYLES, STYLES, Case
 from .trial import Subject, Trial
 
 # Importing a module adds its cases. The slowest modules start first.
 MODULES = (
     network,
     blocking,
+    sandbox,
     credentials,
     signals,
     sharing,
@@ -58,6 +61,7 @@ POLL_SAMPLE = (
     "signals.idle_worker_exits_and_deregisters",
     "workflows.race_keeps_its_first_winner",
 )
+NO_FAILOVER = "a hosted worker stops with its node, instead of moving to another"
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -67,6 +71,7 @@ def parse_arguments() -> argparse.Namespace:
         parser.add_argument(f"--{language}", metavar="COMMAND", help="starts this test worker")
     parser.add_argument("-k", action="append", default=[], metavar="PATTERN", dest="patterns")
     parser.add_argument("--delivery", choices=["push", "poll"], default="push")
+    parser.add_argument("--hosted", action="store_true", help="each COMMAND is a file to deploy")
     parser.add_argument("--list", action="store_true")
     parser.add_argument("--jobs", type=int, default=32)
     parser.add_argument("--timeout", type=float, default=120)
@@ -74,7 +79,7 @@ def parse_arguments() -> argparse.Namespace:
 
 
 def report(verdict: str, name: str, who: str, detail: str = "") -> str:
-    sys.stdout.write(f"{verdict:6} {name:64} {who:16} {detail}".rstrip() + "\n")
+    sys.stdout.write(f"{verdict:6} {name:64} {who:19} {detail}".rstrip() + "\n")
     sys.stdout.flush()
     return verdict
 
@@ -99,6 +104,10 @@ def main(stack: ExitStack) -> int:
     arguments, started = parse_arguments(), time.monotonic()
     commands = {one: shlex.split(line) for one in STYLES if (line := getattr(arguments, one))}
     polls = arguments.delivery == "poll"
+    is_hosted = arguments.hosted
+    styles = HOSTED_STYLES if is_hosted else STYLES
+    if not styles.keys() >= commands.keys():
+        sys.exit(f"only {' and '.join(styles)} can be deployed from source")
 
     def is_selected(name: str) -> bool:
         return any(pattern in name for pattern in arguments.patterns or [""])
@@ -108,17 +117,23 @@ def main(stack: ExitStack) -> int:
     plan: list[tuple[Case, Subject]] = []
     order = [module.__name__.rpartition(".")[2] for module in MODULES]
     for case in sorted(CASES, key=lambda case: order.index(case.name.partition(".")[0])):
-        for language, command in commands.items() if is_selected(case.name) else ():
-            for style in STYLES[language] if case.each_style else STYLES[language][:1]:
-                subject = Subject(language, style, command, polls)
-                if reason := case.inexpressible.get(language) or case.inexpressible.get(style):
+        if not is_selected(case.name) or (case.is_only_hosted and not is_hosted):
+            continue
+        for language, command in commands.items():
+            for style in styles[language] if case.each_style else styles[language][:1]:
+                subject = Subject(language, style, command, polls, is_hosted)
+                if reason := case.reason_to_omit(subject):
                     verdicts[report("n/a", case.name, str(subject), reason)] += 1
                 else:
                     plan.append((case, subject))
-                    if not polls and case.name in POLL_SAMPLE and style == STYLES[language][0]:
+                    is_sampled = case.name in POLL_SAMPLE and style == STYLES[language][0]
+                    if is_sampled and not (polls or is_hosted):
                         sample = replace(case, name=f"{case.name} (poll)")
                         plan.append((sample, replace(subject, polls=True)))
     last = {name: body for name, body in CLUSTER_CASES.items() if commands and is_selected(name)}
+    if is_hosted:
+        verdicts.update(report("n/a", name, "hosted", NO_FAILOVER) for name in last)
+        last = {}
     if not (plan or last or verdicts):
         sys.exit("no case is selected; name a language, and see --list")
     if arguments.list:
@@ -128,17 +143,21 @@ def main(stack: ExitStack) -> int:
             report("case", name, ",".join(commands))
         return 0
 
-    for program in (arguments.quorate, *(command[0] for command in commands.values())):
+    programs = [] if is_hosted else [command[0] for command in commands.values()]
+    for program in (arguments.quorate, *programs):
         if not shutil.which(program):
             sys.exit(f"{program} is missing; run `cargo build --workspace --bins --examples`")
     home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-    cluster = Cluster(arguments.quorate, home, stack)
+    hosting = Sandbox(stack) if is_hosted else None
+    cluster = Cluster(arguments.quorate, home, stack, hosting.node_env if hosting else None)
+    new_trial = partial(HostedTrial, hosting) if hosting else Trial
+    jobs = min(arguments.jobs, TRIALS_MAX) if hosting else arguments.jobs
 
     def run(case: Case, subject: Subject) -> str:
-        trial = Trial(cluster, subject, arguments.timeout)
+        trial = new_trial(cluster, subject, arguments.timeout)
         return attempt(case.name, partial(case.body, trial), [trial], failures)
 
-    with ThreadPoolExecutor(arguments.jobs) as pool:
+    with ThreadPoolExecutor(jobs) as pool:
         verdicts.update(pool.map(lambda planned: run(*planned), plan))
     for name, body in last.items():
         subjects = [Subject(one, STYLES[one][0], line, polls) for one, line in commands.items()]

@@ -90,12 +90,12 @@ Rule = Callable[[Request], Fault | None]
 class Proxy:
     """Serves plain HTTP at one URL for each of two nodes."""
 
-    def __init__(self, api: Api) -> None:
+    def __init__(self, api: Api, ports: tuple[int, int] = (0, 0)) -> None:
         self._api = api
         self._lock = threading.Lock()
         self._queued: dict[str, deque[Fault]] = {kind: deque() for kind in KINDS}
         self._connections: set[socket.socket] = set()
-        self._listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(2)]
+        self._listeners = [socket.create_server(("127.0.0.1", port)) for port in ports]
         self.urls = [f"http://127.0.0.1:{one.getsockname()[1]}" for one in self._listeners]
         self.history: list[tuple[Request, Fault | None]] = []
         # Whether a node has taken a second longer than a request allowed it to wait.

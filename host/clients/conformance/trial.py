@@ -25,7 +25,7 @@ with the job's facts, and then obeys lines of the form `[step, argument]`:
 A value is `["text", s]`, `["bytes", [n…]]`, `["zeros", count]`, `["json", any]`, `["input", null]`,
 `["parsed", null]` for the input's JSON, or `["unencodable", name]`. The end of a read is
 `{"end": null}`, or `{"end": "Type: message"}` after an error. The connection closes when the
-handler stops for any reason.
+handler stops for any reason. A hosted handler connects through `bridge.py`.
 
 The capability `workflow` runs the fixed workflow that its input names. The function of each of its
 steps connects in the same way, and has the step's name among its facts:
@@ -77,9 +77,12 @@ class Subject:
     command: list[str]
     # Whether the proxy keeps the nodes from pushing work.
     polls: bool
+    # Whether `command` is a source file, which runs in the sandbox. See `hosted.py`.
+    is_hosted: bool = False
 
     def __str__(self) -> str:
-        return f"python/{self.style}" if self.language == "python" else self.language
+        name = f"python/{self.style}" if self.language == "python" else self.language
+        return f"hosted {name}" if self.is_hosted else name
 
 
 class Job:
@@ -149,6 +152,13 @@ class Worker:
         self.may_exit = True
         self.process.send_signal(number)
 
+    def status(self) -> int | None:
+        """The exit status, if the worker has ended."""
+        return self.process.poll()
+
+    def is_agent(self, name: str) -> bool:
+        return name == self.name
+
     def close(self) -> None:
         with suppress(ProcessLookupError):
             os.killpg(self.process.pid, signal.SIGKILL)
@@ -202,9 +212,21 @@ class Trial:
             until("the worker to start", has_started, self.timeout)
         return worker
 
+    def second_proxy(self) -> Proxy:
+        """A proxy that handlers can reach, and that their worker does not use."""
+        proxy = Proxy(self.api)
+        self.cleanup.callback(proxy.close)
+        return proxy
+
+    def reported_reason(self, id: str) -> str:
+        """The reason with which the worker has failed the task's latest attempt."""
+        reports = [one.json() for one in self.proxy.requests("fail") if id in one.target]
+        reason: str = reports[-1]["reason"]
+        return reason
+
     def check_workers(self) -> None:
         for worker in self._workers:
-            status = worker.process.poll()
+            status = worker.status()
             assert status is None or worker.may_exit, f"the worker exited with status {status}"
 
     def until(self, what: str, probe: Callable[[], T | None]) -> T:
@@ -216,7 +238,8 @@ class Trial:
 
     def exit_status(self, worker: Worker) -> int:
         worker.may_exit = True
-        return worker.process.wait(self.timeout)
+        until("the worker to exit", lambda: worker.status() is not None, self.timeout)
+        return worker.status() or 0
 
     def next_job(self) -> Job | None:
         """A handler that has started, if there is one within a moment."""

@@ -4,7 +4,7 @@ import re
 
 from ..api import expect
 from ..proxy import Fault, Request, problem
-from ..table import case
+from ..table import NEVER_STAYS_STUCK, case
 from ..trial import Job, Trial, Worker
 
 # The handlers that can stop their worker's renewals, through the GIL or the only event loop.
@@ -74,7 +74,7 @@ def await_limit(t: Trial, field: str) -> None:
     t.until(f"`{field}` of 0", lambda: t.proxy.requests("exchange")[-1].json().get(field) == 0)
 
 
-@case(each_style=True, process=NEVER_STUCK)
+@case(each_style=True, process=NEVER_STUCK, hosted=NEVER_STAYS_STUCK)
 def stuck_task_keeps_its_slot(t: Trial) -> None:
     worker, stuck = stick(t)
     await_limit(t, "max_leases")
@@ -89,7 +89,7 @@ def stuck_task_keeps_its_slot(t: Trial) -> None:
     t.complete(t.job(waiting))
 
 
-@case(each_style=True, process=NEVER_STUCK)
+@case(each_style=True, process=NEVER_STUCK, hosted=NEVER_STAYS_STUCK)
 def stuck_call_keeps_its_slot(t: Trial) -> None:
     worker = t.worker(concurrency=1)
     abandoned = t.call()
@@ -106,7 +106,7 @@ def stuck_call_keeps_its_slot(t: Trial) -> None:
     expect(call.read(), b"done")
 
 
-@case(each_style=True, process=NEVER_STUCK)
+@case(each_style=True, process=NEVER_STUCK, hosted=NEVER_STAYS_STUCK)
 def task_behind_a_stuck_one_goes_to_an_idle_worker(t: Trial) -> None:
     """The poll that was open at the cancellation usually leases the second task."""
     stick(t)
@@ -119,7 +119,7 @@ def task_behind_a_stuck_one_goes_to_an_idle_worker(t: Trial) -> None:
     expect(t.task(waiting)["failures"], 0)
 
 
-@case()
+@case(hosted=NEVER_STAYS_STUCK)
 def stuck_worker_of_an_older_cluster_holds_no_task(t: Trial) -> None:
     def older_node(request: Request) -> Fault | None:
         if request.kind == "exchange" and request.json().keys() & {"max_leases", "max_calls"}:

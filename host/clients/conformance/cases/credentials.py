@@ -10,7 +10,7 @@ from with_cluster import NODES, Cluster, until
 
 from ..api import Api, expect
 from ..proxy import Fault, Request, problem
-from ..table import case, cluster_case
+from ..table import NO_CREDENTIALS, case, cluster_case
 from ..trial import Job, Trial, Worker
 
 
@@ -170,7 +170,7 @@ def workers_outlive_a_new_token_a_rotation_and_restarts(
         assert command.process.wait(first.timeout) == 0, command.log()
 
 
-@case()
+@case(hosted=NO_CREDENTIALS)
 def late_ca_is_awaited(t: Trial) -> None:
     mount = Mount(t.cluster, t.namespace)
     worker = start_worker(t, mount.env)
@@ -187,7 +187,7 @@ def late_ca_is_awaited(t: Trial) -> None:
     expect(t.result(waiting, attempts=None), b"done")
 
 
-@case()
+@case(hosted=NO_CREDENTIALS)
 def wrong_token_file_ends_a_new_worker(t: Trial) -> None:
     path = t.cluster.home / f"{t.namespace}.token"
     # The last one is as long as a JWT with many groups.
@@ -201,7 +201,7 @@ def wrong_token_file_ends_a_new_worker(t: Trial) -> None:
     expect(len(t.proxy.requests("register")), 1)
 
 
-@case()
+@case(hosted=NO_CREDENTIALS)
 def refused_call_is_not_repeated(t: Trial) -> None:
     """A node also answers 401 if the token ends while the call runs."""
     path = t.cluster.home / f"{t.namespace}.token"

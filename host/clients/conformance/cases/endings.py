@@ -71,8 +71,7 @@ def reason(t: Trial, job: Job) -> str:
     """Waits for a dead letter, and returns the reason that its worker gave."""
     task = t.await_state(job.id, "dead-letter")
     expect((task["attempts"], task["failures"]), (1, 1))
-    sent = [one.json() for one in t.proxy.requests("fail") if job.id in one.target]
-    text: str = sent[-1]["reason"]
+    text = t.reported_reason(job.id)
     assert len(text.encode()) <= REASON_BYTES_MAX, f"the reason has {len(text.encode())} bytes"
     return text
 
@@ -207,7 +206,8 @@ def retry_without_a_delay_is_not_a_hand_back(t: Trial) -> None:
     t.job().send("retry-later", 0)
     t.job().finish()
     expect(call.read(), b"done")
-    expect({request.json()["delay_ms"] for request in t.proxy.requests("defer")}, {1})
+    if not t.subject.is_hosted:
+        expect({request.json()["delay_ms"] for request in t.proxy.requests("defer")}, {1})
 
 
 @case()
@@ -221,5 +221,6 @@ def broadcast_reaches_the_handler(t: Trial) -> None:
     job.emit("one ")
     job.finish("two")
     replies = json.loads(broadcast.read())["replies"]
-    expect([(one["name"], decode(one["result"])) for one in replies], [(worker.name, b"one two")])
+    assert all(worker.is_agent(one["name"]) for one in replies), replies
+    expect([decode(one["result"]) for one in replies], [b"one two"])
     expect(t.proxy.requests("output"), [])

@@ -9,20 +9,20 @@ from typing import Any
 
 from ..api import expect
 from ..newer import REWORDED, UNKNOWN_FIELD
-from ..table import case
+from ..table import NO_NETWORK, case
 from ..trial import Trial
 
 IN_THE_TOUR = "the command line uses the Rust library; the tour covers this one"
 
 
-@case(rust="the next case covers the Rust library, through the command line")
+@case(rust="the next case covers the Rust library, through the command line", hosted=NO_NETWORK)
 def library_reads_every_kind_of_response(t: Trial) -> None:
     """The tour, which is in `workers/`, makes its own assertions."""
     worker = t.worker(tour=True, UNKNOWN_FIELD=UNKNOWN_FIELD, REWORDED=REWORDED)
     expect(t.exit_status(worker), 0)
 
 
-@case(python=IN_THE_TOUR, typescript=IN_THE_TOUR)
+@case(python=IN_THE_TOUR, typescript=IN_THE_TOUR, hosted=NO_NETWORK)
 def command_line_reads_every_kind_of_response(t: Trial) -> None:
     """The `kv` commands are missing, because they use the native stream, which has no JSON."""
     env = t.env | {"QUORATE_URL": ",".join(t.proxy.urls), "QUORATE_TIMEOUT": f"{t.timeout:g}"}

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from ..api import expect
 from ..proxy import Fault, answer, page, problem
-from ..table import case
+from ..table import NO_CREDENTIALS, NO_NETWORK, NO_POLLS, case
 from ..trial import Trial
 
 JSON = "application/json"
@@ -54,7 +54,7 @@ def faulty(t: Trial, kind: str, *, stalls: bool = True) -> Iterator[None]:
     assert "register" not in kinds[kinds.index("exchange") :], "the worker registered again"
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def stalled_blobs(t: Trial) -> None:
     """A transfer may take a minute, so each stall has a task of its own, and all wait at once."""
     t.timeout += 120
@@ -73,7 +73,7 @@ def stalled_blobs(t: Trial) -> None:
     expect((t.proxy.remaining("get-blob"), t.proxy.remaining("put-blob")), (0, 0))
 
 
-@case()
+@case(hosted=NO_POLLS)
 def exchange(t: Trial) -> None:
     """The lost response carries the lease, which the node must then deliver again."""
     id = t.submit()
@@ -81,14 +81,14 @@ def exchange(t: Trial) -> None:
         t.complete(t.job(id))
 
 
-@case()
+@case(hosted=NO_POLLS)
 def register(t: Trial) -> None:
     with faulty(t, "register"):
         t.complete(t.start(), attempts=None)
         expect(len(t.agents()), 1)
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def renew(t: Trial) -> None:
     with faulty(t, "renew"):
         job = t.start()
@@ -97,13 +97,13 @@ def renew(t: Trial) -> None:
         t.complete(job)
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def complete(t: Trial) -> None:
     with faulty(t, "complete"):
         t.complete(t.start())
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def fail(t: Trial) -> None:
     with faulty(t, "fail"):
         job = t.start()
@@ -112,7 +112,7 @@ def fail(t: Trial) -> None:
         assert task["attempts"] == 1 and "bad input" in task["error"], task
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def get_blob(t: Trial) -> None:
     data = os.urandom(70_000)
     with faulty(t, "get-blob", stalls=False):
@@ -121,7 +121,7 @@ def get_blob(t: Trial) -> None:
         expect(t.result(job.id), data)
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def unavailable_input_defers_its_task_and_frees_the_slot(t: Trial) -> None:
     t.worker(concurrency=1)
     outage = problem(503, "unavailable")
@@ -137,7 +137,7 @@ def unavailable_input_defers_its_task_and_frees_the_slot(t: Trial) -> None:
     expect(t.task(id)["failures"], 0)
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def put_blob(t: Trial) -> None:
     with faulty(t, "put-blob", stalls=False):
         job = t.start()
@@ -145,7 +145,7 @@ def put_blob(t: Trial) -> None:
         expect(t.result(job.id), bytes(70_000))
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def result_above_the_proxys_limit_fails_its_attempt(t: Trial) -> None:
     t.worker()
     t.proxy.rule = lambda request: page(413) if request.kind == "put-blob" else None
@@ -156,7 +156,7 @@ def result_above_the_proxys_limit_fails_its_attempt(t: Trial) -> None:
     t.complete(t.start())
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def reply(t: Trial) -> None:
     with faulty(t, "reply"):
         call = t.call()
@@ -164,7 +164,7 @@ def reply(t: Trial) -> None:
         expect(call.read(), b"done")
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def call_output(t: Trial) -> None:
     with faulty(t, "output"):
         call = t.call("generator", stream=True)
@@ -176,7 +176,7 @@ def call_output(t: Trial) -> None:
         expect(call.read(), b"two three")
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def task_output(t: Trial) -> None:
     with faulty(t, "output"):
         job = t.start("generator")
@@ -188,7 +188,7 @@ def task_output(t: Trial) -> None:
         expect(t.result(job.id), b"one two")
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def progress(t: Trial) -> None:
     with faulty(t, "progress"):
         job = t.start()
@@ -198,7 +198,7 @@ def progress(t: Trial) -> None:
         t.complete(job)
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def defer(t: Trial) -> None:
     with faulty(t, "defer"):
         job = t.start(retry={"attempts_max": 1})
@@ -206,7 +206,7 @@ def defer(t: Trial) -> None:
         t.complete(t.job(job.id), attempts=2)
 
 
-@case()
+@case(hosted=NO_POLLS)
 def polls_that_fail_cancel_no_job(t: Trial) -> None:
     t.worker()
     job = t.start()
@@ -217,7 +217,7 @@ def polls_that_fail_cancel_no_job(t: Trial) -> None:
     t.complete(job)
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def outage_is_retried_with_pauses(t: Trial) -> None:
     t.worker()
     job = t.start()
@@ -234,7 +234,7 @@ def outage_is_retried_with_pauses(t: Trial) -> None:
     t.complete(t.start())
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def bad_answers_lead_to_the_next_node(t: Trial) -> None:
     t.worker()
     broken: dict[int, Fault] = {}
@@ -244,7 +244,7 @@ def bad_answers_lead_to_the_next_node(t: Trial) -> None:
         t.complete(t.start())
 
 
-@case()
+@case(hosted=NO_POLLS)
 def ended_registration_is_renewed(t: Trial) -> None:
     t.worker()
     first = t.start()
@@ -255,7 +255,7 @@ def ended_registration_is_renewed(t: Trial) -> None:
     t.complete(t.job(first.id), attempts=None)
 
 
-@case()
+@case(hosted=NO_CREDENTIALS)
 def rejected_token_ends_the_worker(t: Trial) -> None:
     t.proxy.rewords = False
     stranger = t.worker(QUORATE_TOKEN="wrong")
@@ -269,7 +269,7 @@ def rejected_token_ends_the_worker(t: Trial) -> None:
     expect(t.exit_status(revoked), 1)
 
 
-@case()
+@case(hosted=NO_CREDENTIALS)
 def rejected_certificate_ends_the_worker(t: Trial) -> None:
     urls, nowhere = ",".join(t.cluster.urls), str(t.cluster.home / "none")
     del t.env["QUORATE_CA_CERT"]

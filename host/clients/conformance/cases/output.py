@@ -11,7 +11,7 @@ from http.client import IncompleteRead
 
 from ..api import Pending, decode, expect
 from ..proxy import Fault, page, problem
-from ..table import case
+from ..table import NO_NETWORK, case
 from ..trial import MIB, Job, Trial
 
 
@@ -58,7 +58,7 @@ def progress_shows_the_latest_value(t: Trial) -> None:
     t.complete(job)
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def progress_never_holds_up_a_handler(t: Trial) -> None:
     t.worker()
     for fault in (Fault("silence", stalls=True), problem(404, "not-found")):
@@ -177,7 +177,7 @@ def failure_after_a_chunk_cuts_the_reply(t: Trial) -> None:
             raise AssertionError(f"the reply looks complete after {step}: {call.read()!r}")
 
 
-@case(each_style=True)
+@case(each_style=True, hosted=NO_NETWORK)
 def waiting_chunks_are_merged(t: Trial) -> None:
     t.worker()
     call = t.call("generator", stream=True)
@@ -194,7 +194,7 @@ def waiting_chunks_are_merged(t: Trial) -> None:
     assert len(offsets) <= 3, f"100 chunks were sent at the offsets {sorted(offsets)}"
 
 
-@case(each_style=True)
+@case(each_style=True, hosted=NO_NETWORK)
 def unsent_output_holds_a_generator_back(t: Trial) -> None:
     t.worker()
     call = t.call("generator", stream=True)
@@ -222,7 +222,7 @@ def output_above_64_mib_fails_for_good(t: Trial) -> None:
     assert task["attempts"] == 1 and ("limit" in task["error"] or "MiB" in task["error"]), task
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def refused_output_goes_with_the_result(t: Trial) -> None:
     """An older node has no route for output."""
     t.proxy.rule = lambda request: problem(404, "not-found") if request.kind == "output" else None

@@ -4,7 +4,7 @@ import json
 
 from ..api import expect
 from ..proxy import Fault, answer
-from ..table import case
+from ..table import NO_POLLS, case
 from ..trial import Trial
 
 # Several jobs fit into this window even on a stalled machine.
@@ -20,7 +20,7 @@ def answer_call(t: Trial) -> None:
     expect(call.read(), b"done")
 
 
-@case()
+@case(hosted=NO_POLLS)
 def one_slot_serves_many_jobs_over_one_response(t: Trial) -> None:
     t.proxy.push_ms = LONG_WINDOW_MS
     t.worker(concurrency=1)
@@ -32,7 +32,7 @@ def one_slot_serves_many_jobs_over_one_response(t: Trial) -> None:
     assert exchanges < 12, f"12 jobs took {exchanges} exchanges"
 
 
-@case()
+@case(hosted=NO_POLLS)
 def pushed_call_is_cancelled(t: Trial) -> None:
     t.proxy.push_ms = LONG_WINDOW_MS
     t.worker(concurrency=1)
@@ -46,7 +46,7 @@ def pushed_call_is_cancelled(t: Trial) -> None:
     answer_call(t)
 
 
-@case()
+@case(hosted=NO_POLLS)
 def buffering_proxy_leads_to_polling(t: Trial) -> None:
     t.proxy.push_ms = LONG_WINDOW_MS
     t.proxy.buffers = True
@@ -61,7 +61,7 @@ def buffering_proxy_leads_to_polling(t: Trial) -> None:
     t.until("another trial", lambda: t.proxy.requests("exchange")[-1].asks_for_push)
 
 
-@case()
+@case(hosted=NO_POLLS)
 def lease_in_a_cut_stream_is_delivered_again(t: Trial) -> None:
     t.proxy.push_ms = LONG_WINDOW_MS
     t.proxy.buffers = True
@@ -78,7 +78,7 @@ def lease_in_a_cut_stream_is_delivered_again(t: Trial) -> None:
         t.complete(job)
 
 
-@case()
+@case(hosted=NO_POLLS)
 def lease_that_has_ended_is_not_started_again(t: Trial) -> None:
     """A node that lags can deliver a lease whose end the worker has learned from a renewal."""
     t.worker()
@@ -95,7 +95,7 @@ def lease_that_has_ended_is_not_started_again(t: Trial) -> None:
     t.complete(t.start())
 
 
-@case()
+@case(hosted=NO_POLLS)
 def broken_streams_cancel_no_job(t: Trial) -> None:
     t.worker()
     job = t.start()

@@ -10,8 +10,7 @@ END = {"end": None}
 
 def start_reader(t: Trial) -> tuple[Job, Proxy]:
     """Returns a handler, and a proxy for its client that the worker does not use."""
-    proxy = Proxy(t.api)
-    t.cleanup.callback(proxy.close)
+    proxy = t.second_proxy()
     t.worker()
     return t.start(), proxy
 

@@ -4,7 +4,7 @@ import time
 
 from ..api import expect
 from ..proxy import problem
-from ..table import case
+from ..table import NO_NETWORK, case
 from ..trial import Job, Trial
 
 ONCE = {"attempts_max": 1}
@@ -78,7 +78,7 @@ def call_is_handed_out_again_or_refused(t: Trial) -> None:
     call.problem(502)
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def call_fails_if_the_feature_level_is_too_low_to_defer_it(t: Trial) -> None:
     t.proxy.rule = lambda request: problem(409, "conflict") if request.kind == "defer" else None
     t.worker()
@@ -87,7 +87,7 @@ def call_fails_if_the_feature_level_is_too_low_to_defer_it(t: Trial) -> None:
     call.problem(502)
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def older_cluster_gets_an_ordinary_failure(t: Trial) -> None:
     t.proxy.rule = lambda request: problem(404, "not-found") if request.kind == "defer" else None
     t.worker()

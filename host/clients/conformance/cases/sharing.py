@@ -4,7 +4,7 @@ from functools import partial
 
 from ..api import decode, expect
 from ..proxy import Fault, Request, page
-from ..table import case
+from ..table import NO_BATCHES, case
 from ..trial import Job, Trial
 
 TASKS = 12
@@ -41,7 +41,7 @@ def await_batch(t: Trial, kind: str, jobs: list[Job]) -> None:
     t.until(f"one {kind} request for all tasks", has_batch)
 
 
-@case()
+@case(hosted=NO_BATCHES)
 def renewals_share_a_request_and_a_refused_one_ends_only_its_task(t: Trial) -> None:
     cancelled, *others = start_all(t, "plain")
     await_batch(t, "renew", [cancelled, *others])
@@ -53,7 +53,7 @@ def renewals_share_a_request_and_a_refused_one_ends_only_its_task(t: Trial) -> N
         t.complete(job)
 
 
-@case()
+@case(hosted=NO_BATCHES)
 def streams_share_a_request_and_stay_whole(t: Trial) -> None:
     jobs = start_all(t, "generator")
     rounds = 0
@@ -79,7 +79,7 @@ def streams_share_a_request_and_stay_whole(t: Trial) -> None:
         expect(t.result(job.id), b"." * rounds + b"done")
 
 
-@case()
+@case(hosted=NO_BATCHES)
 def streamed_replies_share_a_request_and_stay_whole(t: Trial) -> None:
     t.worker(concurrency=TASKS)
     calls = []
@@ -113,7 +113,7 @@ def streamed_replies_share_a_request_and_stay_whole(t: Trial) -> None:
         expect(call.read(), b"done")
 
 
-@case()
+@case(hosted=NO_BATCHES)
 def stalled_output_delays_no_renewal(t: Trial) -> None:
     def stall_output(request: Request) -> Fault | None:
         return Fault("silence", stalls=True) if "output" in kinds_of(request) else None
@@ -148,7 +148,7 @@ def stalled_output_delays_no_renewal(t: Trial) -> None:
         expect(t.result(job.id), b".done")
 
 
-@case()
+@case(hosted=NO_BATCHES)
 def leases_are_renewed_alone_where_batches_are_unknown(t: Trial) -> None:
     def refuse_batches(request: Request) -> Fault | None:
         return page(404) if request.target.startswith("/v1/tasks:report") else None

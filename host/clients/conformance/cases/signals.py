@@ -5,7 +5,7 @@ import time
 from signal import SIGINT, SIGKILL, SIGTERM
 
 from ..api import expect
-from ..table import case
+from ..table import NO_POLLS, NO_PROCESS, case
 from ..trial import Job, Trial, Worker
 
 
@@ -51,7 +51,7 @@ def sigterm_drains_while_leases_are_renewed(t: Trial) -> None:
     expect((t.task(late)["state"], t.task(late)["attempts"]), ("queued", 0))
 
 
-@case()
+@case(hosted=NO_POLLS)
 def draining_worker_attracts_no_calls(t: Trial) -> None:
     draining = t.worker(concurrency=16)
     first, held = t.call(), t.job()
@@ -77,7 +77,7 @@ def draining_worker_attracts_no_calls(t: Trial) -> None:
     expect(t.exit_status(draining), 0)
 
 
-@case()
+@case(hosted=NO_PROCESS)
 def idle_worker_exits_and_deregisters(t: Trial) -> None:
     worker = t.worker()
     t.complete(t.start())
@@ -85,7 +85,7 @@ def idle_worker_exits_and_deregisters(t: Trial) -> None:
     assert_left(t, worker)
 
 
-@case(each_style=True)
+@case(each_style=True, hosted=NO_PROCESS)
 def doubled_signal_is_one_signal(t: Trial) -> None:
     """A terminal signals the whole process group, and `npm start` passes the signal on as well."""
     worker = t.worker()
@@ -98,7 +98,7 @@ def doubled_signal_is_one_signal(t: Trial) -> None:
     expect(t.exit_status(worker), 0)
 
 
-@case(each_style=True)
+@case(each_style=True, hosted=NO_PROCESS)
 def later_signal_hands_tasks_over(t: Trial) -> None:
     worker = t.worker()
     jobs = start_endless(t)
@@ -108,7 +108,7 @@ def later_signal_hands_tasks_over(t: Trial) -> None:
     assert_handed_over(t, worker, jobs)
 
 
-@case()
+@case(hosted=NO_PROCESS)
 def other_signal_is_not_a_repeat(t: Trial) -> None:
     worker = t.worker()
     jobs = start_endless(t)
@@ -117,7 +117,7 @@ def other_signal_is_not_a_repeat(t: Trial) -> None:
     assert_handed_over(t, worker, jobs)
 
 
-@case(rust="`run_until` takes one future, so there is no second stop")
+@case(rust="`run_until` takes one future, so there is no second stop", hosted=NO_PROCESS)
 def second_stop_hands_tasks_over(t: Trial) -> None:
     worker = t.worker()
     job = t.start(timeouts={"heartbeat_ms": 600_000})
@@ -128,7 +128,7 @@ def second_stop_hands_tasks_over(t: Trial) -> None:
     assert_handed_over(t, worker, [job])
 
 
-@case(each_style=True)
+@case(each_style=True, hosted=NO_PROCESS)
 def drain_timeout_hands_tasks_over(t: Trial) -> None:
     worker = t.worker(drain_ms=200)
     jobs = start_endless(t)
@@ -136,7 +136,7 @@ def drain_timeout_hands_tasks_over(t: Trial) -> None:
     assert_handed_over(t, worker, jobs)
 
 
-@case(each_style=True)
+@case(each_style=True, hosted=NO_PROCESS)
 def terminating_a_child_does_not_stop_the_worker(t: Trial) -> None:
     """The child of a Python handler is a fork, which inherits the worker's signal handlers."""
     worker = t.worker()
@@ -149,7 +149,7 @@ def terminating_a_child_does_not_stop_the_worker(t: Trial) -> None:
     expect(t.exit_status(worker), 0)
 
 
-@case(each_style=True)
+@case(each_style=True, hosted=NO_PROCESS)
 def killed_worker_loses_no_task(t: Trial) -> None:
     """A child outlives the worker, and after a fork holds its connections open."""
     worker = t.worker()

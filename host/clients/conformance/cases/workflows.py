@@ -5,7 +5,7 @@ from signal import SIGCONT, SIGSTOP, SIGTERM
 
 from ..api import Json, expect
 from ..proxy import Fault, Request, problem
-from ..table import case
+from ..table import NO_BATCHES, NO_NETWORK, case
 from ..trial import Job, Trial, Worker
 
 HOUR_MS = 3_600_000
@@ -46,7 +46,7 @@ def race_keeps_its_first_winner(t: Trial) -> None:
     expect(t.result(id, attempts=None), b"reject")
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def attempt_without_a_lease_acts_on_nothing_that_it_reads(t: Trial) -> None:
     """In the next attempt, the step may win the race."""
     t.worker()
@@ -121,7 +121,7 @@ def draining_worker_hands_over_between_steps(t: Trial) -> None:
     expect((t.exit_status(draining), t.task(id)["failures"]), (0, 0))
 
 
-@case()
+@case(hosted="a hosted worker hands over when its node drains it, and looks for no successor")
 def draining_worker_without_a_successor_finishes_a_short_run(t: Trial) -> None:
     worker = t.worker()
     id = t.submit("workflow", b"upload")
@@ -148,7 +148,7 @@ def retry_from_a_step_repeats_it_and_its_cleanup(t: Trial) -> None:
     t.complete(step(t, id, "tidy"), attempts=None)
 
 
-@case()
+@case(hosted=NO_NETWORK)
 def lease_carries_a_short_journal(t: Trial) -> None:
     t.worker()
     id = t.submit("workflow", b"upload")
@@ -180,14 +180,14 @@ def run_steps_together(t: Trial) -> None:
     expect({t.result(id) for id in ids}, {b"done"})
 
 
-@case()
+@case(hosted=NO_BATCHES)
 def concurrent_steps_share_requests(t: Trial) -> None:
     run_steps_together(t)
     alone = len(t.proxy.requests("write-journal"))
     assert alone < 16, f"16 steps took {alone} requests of their own"
 
 
-@case()
+@case(hosted=NO_BATCHES)
 def steps_reach_a_node_that_refuses_writes_in_an_exchange(t: Trial) -> None:
     def older_node(request: Request) -> Fault | None:
         has_writes = request.kind == "exchange" and "writes" in request.json()

@@ -1,16 +1,13 @@
 """The Python test worker. Its handlers obey the steps that `trial.py` describes."""
 
 import asyncio
-import ctypes
 import json
-import multiprocessing
 import os
 import signal
-import socket
 import sys
 import time
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import quorate
@@ -18,15 +15,23 @@ from quorate import AsyncClient, Client, Job, Worker
 
 # This file runs as a script, but mypy checks it as a module of the suite's package.
 if TYPE_CHECKING:
-    from . import tour
+    from . import links, tour
 else:
+    import links
     import tour
 
-SETTINGS = json.loads(sys.argv[1])
+IS_HOSTED = "CONFORMANCE_SETTINGS" in os.environ
+if not IS_HOSTED:
+    import ctypes
+    import multiprocessing
+
+SETTINGS = json.loads(os.environ["CONFORMANCE_SETTINGS"] if IS_HOSTED else sys.argv[1])
 TIMEOUT = 300
 # Short enough for keepalives to be sent during a case.
 LOCK_TTL = 30
 READS = ("stream", "follow", "read-progress")
+# A hosted worker has no token of its own for the clients that it points at a proxy.
+TOKEN = SETTINGS.get("token")
 
 worker = Worker(
     SETTINGS["name"],
@@ -98,28 +103,23 @@ def value(job: Job, kind: str, content: Any) -> object:
 class Control:
     """A handler's connection to the suite."""
 
-    def __init__(self, job: Job, step: str | None = None) -> None:
+    def __init__(self, job: Job, link: links.Link) -> None:
         self.job = job
-        self.socket = socket.create_connection(("127.0.0.1", SETTINGS["control"]))
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.link = link
         self.pending = b""
-        facts = {"id": job.id, "attempt": job.attempt, "labels": job.labels, "swarm": job.swarm}
-        facts |= {"worker": SETTINGS["name"], "is_task": job.token is not None, "step": step}
-        self.say(facts)
 
     def say(self, answer: object = None) -> None:
-        self.socket.sendall(json.dumps(answer).encode() + b"\n")
+        self.link.send(json.dumps(answer).encode() + b"\n")
 
     def next(self) -> Any:
         while b"\n" not in self.pending:
-            self._append(self.socket.recv(65536))
+            self._append(self.link.receive())
         line, self.pending = self.pending.split(b"\n", 1)
         return json.loads(line)
 
     async def next_async(self) -> Any:
-        self.socket.setblocking(False)
         while b"\n" not in self.pending:
-            self._append(await asyncio.get_running_loop().sock_recv(self.socket, 65536))
+            self._append(await self.link.receive_async())
         return self.next()
 
     def _append(self, data: bytes) -> None:
@@ -168,7 +168,7 @@ class Control:
                 self.say()
                 self.next()
                 raise InterruptedError
-            case "block" if SETTINGS["style"] == "async":
+            case "block" if SETTINGS["style"] == "async" or IS_HOSTED:
                 time.sleep(argument)
             case "block":
                 ctypes.PyDLL(None).sleep(argument)  # A PyDLL's functions keep the GIL.
@@ -214,7 +214,9 @@ class Control:
             self.say({"lost": lock.lost})
 
     def read(self, step: str, url: str, name: str, limit: float = TIMEOUT) -> None:
-        with Client(url, timeout=limit if step == "read-progress" else TIMEOUT) as client:
+        with Client(
+            url, token=TOKEN, timeout=limit if step == "read-progress" else TIMEOUT
+        ) as client:
             if step == "stream":
                 for count, text in enumerate(client.stream(name, timeout=TIMEOUT).text(), 1):
                     self.say({"text": text})
@@ -228,7 +230,7 @@ class Control:
 
     async def read_async(self, step: str, url: str, name: str, limit: float = TIMEOUT) -> None:
         timeout = limit if step == "read-progress" else TIMEOUT
-        async with AsyncClient(url, timeout=timeout) as client:
+        async with AsyncClient(url, token=TOKEN, timeout=timeout) as client:
             if step == "stream":
                 async for text in client.stream(name, timeout=TIMEOUT).text():
                     self.say({"text": text})
@@ -241,17 +243,24 @@ class Control:
                 self.say({"done": progress.done, "note": progress.note})
 
 
+@contextmanager
+def connect(job: Job, step: str | None) -> Iterator[Control]:
+    facts = {"id": job.id, "attempt": job.attempt, "labels": job.labels, "swarm": job.swarm}
+    facts |= {"worker": SETTINGS["name"], "is_task": job.token is not None, "step": step}
+    open_link = links.Bridged if IS_HOSTED else links.Direct
+    with closing(open_link(SETTINGS["control"], json.dumps(facts).encode() + b"\n")) as link:
+        yield Control(job, link)
+
+
 def plain(job: Job) -> object:
-    control = Control(job)
-    with control.socket:
+    with connect(job, None) as control:
         while (line := control.next())[0] != "return":
             control.perform(*line)
         return value(job, *line[1])
 
 
 def generator(job: Job) -> Generator[object, None, object]:
-    control = Control(job)
-    with control.socket:
+    with connect(job, None) as control:
         while (line := control.next())[0] != "return":
             if line[0] == "yield":
                 yield value(job, *line[1])
@@ -266,16 +275,14 @@ async def plain_async(job: Job) -> object:
 
 
 async def obey(job: Job, step: str | None) -> object:
-    control = Control(job, step)
-    with control.socket:
+    with connect(job, step) as control:
         while (line := await control.next_async())[0] != "return":
             await control.perform_async(*line)
         return value(job, *line[1])
 
 
 async def generator_async(job: Job) -> AsyncIterator[object]:
-    control = Control(job)
-    with control.socket:
+    with connect(job, None) as control:
         while (line := await control.next_async())[0] != "return":
             if line[0] == "yield":
                 yield value(job, *line[1])
