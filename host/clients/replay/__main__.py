@@ -3,20 +3,20 @@
 import argparse
 import asyncio
 import itertools
-import json
-import os
 import shlex
-import subprocess
 import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 
+from dev_node import hosting_node, one_node
+from with_cluster import reserve_addresses
+
 from .checks import upgrade_violations, violations
-from .driver import Driver
+from .driver import Driver, Interpreter
+from .hosted import Sandbox, Source
 from .plans import SCENARIOS
 from .rollout import Rollout
 from .trials import Trial, TurnTrial
@@ -36,17 +36,25 @@ VERSIONS: list[list[tuple[str | None, ...]]] = [
     [(None, None, None), (None, "b", "c"), (None, None, None), ("a", None, "a")],
     [("a", "b", "a"), ("a", "b", "c")],
 ]
+# A hosted worker always has a version.
+HOSTED_VERSIONS = [VERSIONS[1], VERSIONS[1][::-1]]
+# Each language has up to three drivers at once, each with a proxy.
+PROXY_PORTS = 3 * len(LANGUAGES)
 
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="replay", description=__doc__)
     parser.add_argument("quorate", help="the binary")
     for language in LANGUAGES:
-        parser.add_argument(f"--{language}", metavar="COMMAND", help="starts this interpreter")
+        parser.add_argument(
+            f"--{language}",
+            metavar="COMMAND",
+            help="starts this interpreter; `hosted:FILE` deploys its source instead",
+        )
         parser.add_argument(
             f"--from-{language}",
             metavar="COMMAND",
-            help=f"starts a released interpreter, which suspends the runs that --{language} finishes",
+            help=f"starts another interpreter, which suspends the runs that --{language} finishes",
         )
     parser.add_argument("--programs", type=int, default=100)
     parser.add_argument("--first-seed", type=int, default=1)
@@ -63,21 +71,6 @@ def parse_arguments() -> argparse.Namespace:
     )
     parser.add_argument("--expect", metavar="KIND", help="run until this violation is found")
     return parser.parse_args()
-
-
-@contextmanager
-def one_node(quorate: str, home: Path) -> Iterator[tuple[str, str]]:
-    """Yields the URL and the token of a new cluster."""
-    env = {name: it for name, it in os.environ.items() if not name.startswith("QUORATE_")}
-    env |= dict.fromkeys(["HOME", "XDG_STATE_HOME", "XDG_CONFIG_HOME"], str(home))
-    line = [quorate, "dev", "--nodes", "1", "--data", str(home / "data"), "--output", "json"]
-    with subprocess.Popen(line, env=env, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as node:
-        try:
-            assert node.stdout
-            started = json.loads(node.stdout.readline())
-            yield started["urls"][0], started["token"]
-        finally:
-            node.terminate()
 
 
 def describe(trial: Trial) -> str:
@@ -116,15 +109,22 @@ def kinds_of(found: list[str]) -> list[str]:
     return [violation.partition(":")[0] for violation in found]
 
 
+def interpreter_of(option: str, arguments: argparse.Namespace) -> Interpreter:
+    command = getattr(arguments, option)
+    if command.startswith("hosted:"):
+        return Source(Path(command.removeprefix("hosted:")).resolve(), arguments.sandbox)
+    return shlex.split(command)
+
+
 async def run_upgrades(
     language: str, server: Server, log: int, arguments: argparse.Namespace, seeds: list[int]
 ) -> list[Trial]:
     trials = [Trial.of(one, only_released=arguments.released, is_upgrade=True) for one in seeds]
     driver = Driver[Trial](server, arguments.timeout, log, is_strict=not arguments.released)
-    await driver.suspend(shlex.split(getattr(arguments, f"from_{language}")), trials)
+    await driver.suspend(interpreter_of(f"from_{language}", arguments), trials)
 
     trials = [trial for trial in trials if trial.inherited is not None]
-    await driver.finish(shlex.split(getattr(arguments, language)), trials)
+    await driver.finish(interpreter_of(language, arguments), trials)
     return trials
 
 
@@ -137,7 +137,7 @@ def is_task(seed: int, arguments: argparse.Namespace) -> bool:
 async def run_block(
     language: str, server: Server, log: int, arguments: argparse.Namespace, seeds: list[int]
 ) -> list[Trial]:
-    command = shlex.split(getattr(arguments, language))
+    interpreter = interpreter_of(language, arguments)
     released = arguments.released
     tasks = [
         Trial.of(seed, only_released=released, is_upgrade=False)
@@ -153,12 +153,13 @@ async def run_block(
         drivers = []
         if tasks:
             driver = Driver[Trial](server, arguments.timeout, log, is_strict=not released)
-            drivers.append(group.create_task(driver.finish(command, tasks)))
-        for parity, rows in enumerate(VERSIONS):
+            drivers.append(group.create_task(driver.finish(interpreter, tasks)))
+        all_versions = HOSTED_VERSIONS if isinstance(interpreter, Source) else VERSIONS
+        for parity, rows in enumerate(all_versions):
             if trials := [trial for trial in turns if trial.seed % 2 == parity]:
                 versions = rows[block_of(seeds[0]) % len(rows)]
                 rollout = Rollout(server, arguments.timeout, log, versions)
-                drivers.append(group.create_task(rollout.finish(command, trials)))
+                drivers.append(group.create_task(rollout.finish(interpreter, trials)))
 
         if arguments.expect:
             await cancel_at_find(drivers, everything, arguments)
@@ -236,11 +237,11 @@ async def check(language: str, server: Server, home: Path, arguments: argparse.N
 
 
 def covers_upgrade(language: str, trials: list[Trial]) -> bool:
-    """A released worker that suspends nothing must not make the check pass."""
+    """A first worker that suspends nothing must not make the check pass."""
     interrupted = sum("$interrupted" in (trial.inherited or {}) for trial in trials)
     fixed = sum(trial.program.has_fixed_names for trial in trials)
     print(
-        f"replay: {language}: the released worker suspended {len(trials)} runs;",
+        f"replay: {language}: the first worker suspended {len(trials)} runs;",
         f"{interrupted} after an interruption, and {fixed} with fixed names",
     )
     if not (interrupted and fixed):
@@ -261,8 +262,15 @@ def main() -> int:
     if not languages:
         sys.exit("name an interpreter, such as --python COMMAND")
 
-    with tempfile.TemporaryDirectory() as folder, one_node(arguments.quorate, Path(folder)) as node:
-        verdicts = asyncio.run(check_all(languages, Server(*node), Path(folder), arguments))
+    with ExitStack() as stack:
+        home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        hosts = reserve_addresses(PROXY_PORTS, stack)
+        is_hosted = any(str(one).startswith("hosted:") for one in vars(arguments).values())
+        start = hosting_node if is_hosted else one_node
+        url, token = stack.enter_context(start(arguments.quorate, home, hosts))
+        ports = [int(host.rpartition(":")[2]) for host in hosts]
+        arguments.sandbox = Sandbox(arguments.quorate, url, token, ports)
+        verdicts = asyncio.run(check_all(languages, Server(url, token), home, arguments))
     return 0 if all(verdicts) else 1
 
 

@@ -6,15 +6,16 @@ import time
 import uuid
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from dataclasses import asdict
 from typing import Generic, TypeVar
 
 from .checks import Event, Run
+from .hosted import Deployment, PostedLog, Source
 from .processes import WorkerProcess
 from .trials import Trial
 from .turns import Write
-from .wire import Json, proxy
+from .wire import Hosting, Json, proxy
 from .wire import Node as Server
 
 RUNS_AT_ONCE = 16
@@ -28,6 +29,9 @@ POLL_SECONDS = 0.1
 POLLS_SKIPPED_MAX = 4
 
 T = TypeVar("T", bound=Trial)
+# A command line that starts an interpreter, or the source of one for the sandbox.
+Interpreter = list[str] | Source
+Worker = WorkerProcess | Deployment
 
 
 class Driver(Generic[T]):
@@ -43,7 +47,7 @@ class Driver(Generic[T]):
             "QUORATE_NAMESPACE": self._namespace,
             "REPLAY_STRICT": "1" if is_strict else "",
         }
-        self._workers: list[WorkerProcess] = []
+        self._workers: list[Worker] = []
         self._trials: dict[str, T] = {}
         # A worker may log a task before the answer to its submission has come.
         self._events: dict[str, dict[int, list[Event]]] = defaultdict(lambda: defaultdict(list))
@@ -52,20 +56,20 @@ class Driver(Generic[T]):
         # A failure of any task in this group ends the run.
         self._tasks = asyncio.TaskGroup()
 
-    async def suspend(self, command: list[str], trials: list[T]) -> None:
+    async def suspend(self, interpreter: Interpreter, trials: list[T]) -> None:
         """Runs each program to one of its waits for a signal. Sets `inherited` if it stays there."""
-        async with self._serving():
-            await self._start_worker(command, {})
+        async with self._serving(interpreter):
+            await self._start_worker(interpreter, {})
             await self._each(trials, self._suspend_one)
 
         for trial in trials:
             if (await self._task(trial)).get("waiting"):
                 trial.inherited = await self._journal(trial)
 
-    async def finish(self, command: list[str], trials: list[T]) -> None:
+    async def finish(self, interpreter: Interpreter, trials: list[T]) -> None:
         """Runs each program to its end, and sets its `run`."""
-        async with self._serving():
-            await self._start_worker(command, {})
+        async with self._serving(interpreter):
+            await self._start_worker(interpreter, {})
             await self._each(trials, self._finish_one)
 
     async def _each(self, trials: Sequence[T], drive: Callable[[T], Awaitable[None]]) -> None:
@@ -82,25 +86,36 @@ class Driver(Generic[T]):
         await asyncio.gather(*map(take_turns, range(min(RUNS_AT_ONCE, len(waiting)))))
 
     @asynccontextmanager
-    async def _serving(self) -> AsyncIterator[None]:
+    async def _serving(self, interpreter: Interpreter) -> AsyncIterator[None]:
         self._tasks = asyncio.TaskGroup()
-        async with proxy(self._server, self._on_lease, self._on_write) as url, self._tasks:
-            self._settings["QUORATE_URL"] = url
-            try:
-                yield
-            finally:
-                await asyncio.gather(*(worker.kill() for worker in self._workers))
+        with ExitStack() as stack:
+            hosting = None
+            if isinstance(interpreter, Source):
+                port = stack.enter_context(interpreter.sandbox.port())
+                hosting = Hosting(port, PostedLog(self._on_event).add, self._look_up_lease)
+
+            relay = proxy(self._server, self._on_lease, self._on_write, hosting)
+            async with relay as url, self._tasks:
+                self._settings["QUORATE_URL"] = url
+                try:
+                    yield
+                finally:
+                    await asyncio.gather(*(worker.kill() for worker in self._workers))
 
         # The cluster would otherwise go on offering tasks to the dead worker.
-        for agent in await self._agents():
+        for agent in [] if hosting else await self._agents():
             path = f"/v1/agents/{agent['id']}?incarnation={agent['incarnation']}"
             await self._server.send("DELETE", path)
 
-    async def _start_worker(self, command: list[str], settings: dict[str, str]) -> WorkerProcess:
+    async def _start_worker(self, interpreter: Interpreter, settings: dict[str, str]) -> Worker:
         settings = self._settings | settings
-        worker = await WorkerProcess.start(command, settings, self._log, self._on_event)
+        worker: Worker
+        if isinstance(interpreter, Source):
+            worker = await Deployment.start(interpreter, settings, self._log)
+        else:
+            worker = await WorkerProcess.start(interpreter, settings, self._log, self._on_event)
+            self._tasks.create_task(worker.watch())
         self._workers.append(worker)
-        self._tasks.create_task(worker.watch())
         return worker
 
     async def _agents(self) -> list[Json]:
@@ -197,6 +212,13 @@ class Driver(Generic[T]):
 
     def _on_lease(self, lease: Json) -> None:
         self._leases[lease["task"], lease["token"]] = lease["attempt"]
+
+    async def _look_up_lease(self, id: str, token: int) -> None:
+        """The proxy does not see a hosted worker's leases. One that has ended writes nothing."""
+        if (id, token) not in self._leases:
+            task = await self._server.send("GET", f"/v1/tasks/{id}")
+            if lease := task.get("lease"):
+                self._leases[id, lease["token"]] = task["attempts"]
 
     async def _on_write(self, write: Json, written: Json) -> None:
         trial = await self._trial(write["task"])

@@ -9,9 +9,8 @@ import math
 from dataclasses import asdict
 
 from .checks import Event
-from .driver import POLL_SECONDS, Driver
+from .driver import POLL_SECONDS, Driver, Interpreter, Worker
 from .plans import CHANGED, REPAIRED
-from .processes import WorkerProcess
 from .programs import ENDLESS_MS, GATE
 from .trials import TurnTrial
 from .turns import Pause, Turn
@@ -31,20 +30,22 @@ class Rollout(Driver[TurnTrial]):
         super().__init__(server, timeout, log, is_strict=True)
         self._versions = versions
         self._deploy = 0
+        # The version with which the latest worker has registered.
+        self._registered_version: str | None = None
         # The first worker gets no answer to some writes until it drains.
         self._is_draining = asyncio.Event()
 
-    async def finish(self, command: list[str], trials: list[TurnTrial]) -> None:
+    async def finish(self, interpreter: Interpreter, trials: list[TurnTrial]) -> None:
         draining = [trial for trial in trials if trial.plan.scenario == "drain"]
         others = [trial for trial in trials if trial.plan.scenario != "drain"]
 
-        async with self._serving():
-            first = await self._roll_out(command, 0)
+        async with self._serving(interpreter):
+            first = await self._roll_out(interpreter, 0)
             await self._each(others, self._advance)
 
             # Both workers serve for a moment, so only unchanged programs may run meanwhile.
             drained = [self._tasks.create_task(self._advance(trial)) for trial in draining]
-            second = await self._roll_out(command, CHANGED, after=draining)
+            second = await self._roll_out(interpreter, CHANGED, after=draining)
             await self._drain(first)
             await self._each([trial for trial in others if not trial.run], self._advance)
             await asyncio.gather(*drained)
@@ -53,15 +54,15 @@ class Rollout(Driver[TurnTrial]):
 
             if unfinished := [trial for trial in trials if not trial.run]:
                 await self._drain(second)
-                await self._roll_out(command, REPAIRED)
+                await self._roll_out(interpreter, REPAIRED)
                 await self._resume_paused(unfinished)
                 await self._each(unfinished, self._advance)
 
     # The deploys.
 
     async def _roll_out(
-        self, command: list[str], deploy: int, after: list[TurnTrial] | None = None
-    ) -> WorkerProcess:
+        self, interpreter: Interpreter, deploy: int, after: list[TurnTrial] | None = None
+    ) -> Worker:
         """Starts a worker once the turns in `after` have begun, and waits until it has registered."""
         async with asyncio.timeout(self._timeout):
             while not all(trial.attempts or trial.run for trial in after or []):
@@ -72,14 +73,15 @@ class Rollout(Driver[TurnTrial]):
                 "REPLAY_DEPLOY": str(deploy),
                 "REPLAY_VERSION": self._versions[deploy] or "",
             }
-            worker = await self._start_worker(command, settings)
-            while all(agent["id"] in known for agent in await self._agents()):
+            worker = await self._start_worker(interpreter, settings)
+            while not (new := [one for one in await self._agents() if one["id"] not in known]):
                 await asyncio.sleep(POLL_SECONDS)
 
+        self._registered_version = new[0]["spec"].get("version")
         self._deploy = deploy
         return worker
 
-    async def _drain(self, worker: WorkerProcess) -> None:
+    async def _drain(self, worker: Worker) -> None:
         worker.drain()
         # Nothing depends on this pause. It lets the worker find its successor, and so hand over.
         await asyncio.sleep(POLL_SECONDS)
@@ -104,7 +106,7 @@ class Rollout(Driver[TurnTrial]):
 
     async def _resume_paused(self, trials: list[TurnTrial]) -> None:
         """A new version resumes the runs that another has paused. Any other run needs a retry."""
-        if not (version := self._versions[REPAIRED]):
+        if not (version := self._registered_version):
             path = f"/v1/tasks:retry?namespace={self._namespace}&paused=true"
             await self._server.send("POST", path)
             return

@@ -37,6 +37,8 @@ SOURCES = {
     "typescript": ROOT / "host/clients/typescript/src",
     "rust": ROOT / "host/client/src",
 }
+# These are deployed with the client that the binary embeds.
+HOSTED = {"python": HERE / "workers/worker.py", "typescript": HERE / "workers/worker.ts"}
 # The checker stops at its first find, which for most mutants is among the first hundred programs.
 MUTANT_OPTIONS = ["--programs", "2000", "--timeout", "30"]
 
@@ -101,11 +103,31 @@ def rust_worker(_stage: Path, mutation: Mutation | None) -> Command:
 WORKERS = {"python": python_worker, "typescript": typescript_worker, "rust": rust_worker}
 
 
+def check(options: list[str]) -> bool:
+    checker: Command = [sys.executable, "-m", "replay", QUORATE, *options]
+    return subprocess.run(checker, check=False).returncode == 0
+
+
 def passes(language: str, mutation: Mutation | None, options: list[str]) -> bool:
     with tempfile.TemporaryDirectory() as stage:
         worker = shlex.join(map(str, WORKERS[language](Path(stage), mutation)))
-        checker: Command = [sys.executable, "-m", "replay", QUORATE, f"--{language}", worker]
-        return subprocess.run([*checker, *options], check=False).returncode == 0
+        return check([f"--{language}", worker, *options])
+
+
+def passes_hosted(language: str, options: list[str]) -> bool:
+    return check([f"--{language}", f"hosted:{HOSTED[language]}", *options])
+
+
+def passes_moves(language: str, options: list[str]) -> bool:
+    """Moves suspended runs from a process into the sandbox, and others out of it."""
+    with tempfile.TemporaryDirectory() as stage:
+        external = shlex.join(map(str, WORKERS[language](Path(stage), None)))
+        hosted = f"hosted:{HOSTED[language]}"
+        verdicts = [
+            check([f"--from-{language}", first, f"--{language}", second, *options])
+            for first, second in ((external, hosted), (hosted, external))
+        ]
+    return all(verdicts)
 
 
 def finds_all(mutations: list[Mutation], options: list[str]) -> bool:
@@ -129,12 +151,23 @@ def finds_all(mutations: list[Mutation], options: list[str]) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(
         prog="host/clients/replay/run",
-        usage="%(prog)s [python|typescript|rust]... [--mutants [PATTERN]] [OPTION]...",
+        usage="%(prog)s [python|typescript|rust]... [MODE] [OPTION]...",
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
         allow_abbrev=False,
     )
-    parser.add_argument(
+    modes = parser.add_mutually_exclusive_group()
+    modes.add_argument(
+        "--hosted",
+        action="store_true",
+        help="run the interpreters in the sandbox, with `quorate agent deploy`",
+    )
+    modes.add_argument(
+        "--moves",
+        action="store_true",
+        help="finish in the sandbox the runs that a process has suspended, and the reverse",
+    )
+    modes.add_argument(
         "--mutants",
         nargs="?",
         const="",
@@ -142,10 +175,19 @@ def main() -> int:
         help="put each old behaviour whose name has PATTERN back, and fail unless it is found",
     )
     arguments, rest = parser.parse_known_args()
-    languages = [word for word in rest if word in WORKERS] or list(WORKERS)
+    needs_sandbox = arguments.hosted or arguments.moves
+    languages = [word for word in rest if word in WORKERS]
+    languages = languages or list(HOSTED if needs_sandbox else WORKERS)
     options = [word for word in rest if word not in WORKERS]
     if not QUORATE.exists():
         sys.exit(f"{QUORATE} is missing; run `cargo build --workspace --bins --examples`")
+
+    if needs_sandbox:
+        if not HOSTED.keys() >= set(languages):
+            sys.exit(f"only {' and '.join(HOSTED)} can be deployed from source")
+        mode = passes_moves if arguments.moves else passes_hosted
+        verdicts = [mode(language, options) for language in languages]
+        return 0 if all(verdicts) else 1
 
     if arguments.mutants is None:
         verdicts = [passes(language, None, options) for language in languages]

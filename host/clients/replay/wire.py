@@ -6,6 +6,7 @@ import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing, suppress
+from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -18,6 +19,19 @@ OnLease = Callable[[Json], None]
 
 LEASE = re.compile(rb'"lease": ?(\{[^{}]*\})')
 JOURNAL_WRITE = re.compile(rb"POST /v1/(?:tasks(?:/(\w+)/|:)journal|agents/\w+/exchange)[ ?]")
+POSTED_LOG = re.compile(rb"POST /log\?first=(\d+) ")
+REPLACED_HEADERS = re.compile(rb"(?i)\r\n(?:authorization|content-length|transfer-encoding):[^\r]*")
+
+
+@dataclass(frozen=True)
+class Hosting:
+    """What the proxy does for a hosted worker. See `hosted.py`."""
+
+    port: int
+    # Gets the number of the first line, and the lines.
+    on_log: Callable[[int, bytes], None]
+    # Gets the task and the token of a write, before the node does.
+    before_write: Callable[[str, int], Awaitable[None]]
 
 
 async def read_message(reader: asyncio.StreamReader) -> tuple[bytes, bytes]:
@@ -88,7 +102,9 @@ class Node:
 
 
 @asynccontextmanager
-async def proxy(node: Node, on_lease: OnLease, on_write: OnWrite) -> AsyncIterator[str]:
+async def proxy(
+    node: Node, on_lease: OnLease, on_write: OnWrite, hosting: Hosting | None
+) -> AsyncIterator[str]:
     """Yields the proxy's URL."""
 
     def find_leases(answer: bytes) -> None:
@@ -109,6 +125,16 @@ async def proxy(node: Node, on_lease: OnLease, on_write: OnWrite) -> AsyncIterat
         with closing(writer), closing(upstream), suppress(*ends):
             while True:
                 head, body = await read_message(reader)
+                found = JOURNAL_WRITE.match(head)
+                if hosting:
+                    if posted := POSTED_LOG.match(head):
+                        hosting.on_log(int(posted[1]), body)
+                        writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+                        continue
+                    if found:
+                        await hosting.before_write(found[1].decode(), json.loads(body)["token"])
+                    head = _with_token(head, node.token, len(body))
+
                 upstream.write(head + body)
                 answer_head = await answers.readuntil(b"\r\n\r\n")
                 if b"text/event-stream" in answer_head:
@@ -119,7 +145,6 @@ async def proxy(node: Node, on_lease: OnLease, on_write: OnWrite) -> AsyncIterat
                 assert b"transfer-encoding" not in (head + answer_head).lower(), head
                 answer = await read_body(answers, answer_head)
                 find_leases(answer)
-                found = JOURNAL_WRITE.match(head)
                 if found and answer_head.split()[1] == b"200":
                     writes = _writes(found[1], json.loads(body), json.loads(answer))
                     await asyncio.gather(*(on_write(*one) for one in writes))
@@ -133,8 +158,19 @@ async def proxy(node: Node, on_lease: OnLease, on_write: OnWrite) -> AsyncIterat
         relays.add(task)
         task.add_done_callback(relays.discard)
 
-    with closing(await asyncio.start_server(accept, "127.0.0.1", 0)) as server:
-        yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    port = hosting.port if hosting else 0
+    with closing(await asyncio.start_server(accept, "127.0.0.1", port)) as server:
+        try:
+            yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        finally:
+            # The node keeps idle connections, and would use them for the port's next proxy.
+            for task in relays if hosting else ():
+                task.cancel()
+
+
+def _with_token(head: bytes, token: str, length: int) -> bytes:
+    added = f"authorization: Bearer {token}\r\ncontent-length: {length}\r\n\r\n"
+    return REPLACED_HEADERS.sub(b"", head).removesuffix(b"\r\n") + added.encode()
 
 
 def _writes(task: bytes | None, body: Json, answer: Json) -> list[tuple[Json, Json]]:

@@ -6,6 +6,8 @@ import json
 import os
 import time
 from collections.abc import Awaitable
+from contextlib import closing
+from http.client import HTTPConnection
 from typing import Any
 
 from quorate import Cancelled, ChildFailed, Job, Payload, PermanentError, StepFailed, Worker
@@ -14,6 +16,9 @@ Node = dict[str, Any]
 
 DEPLOY = os.environ.get("REPLAY_DEPLOY", "")
 VERSION = os.environ.get("REPLAY_VERSION")
+# Set in the sandbox. See `hosted.py`.
+if PROXY := os.environ.get("REPLAY_URL"):
+    os.environ["QUORATE_URL"] = PROXY
 
 
 class Declined(Exception):
@@ -29,11 +34,19 @@ class Interpreter:
         self.signals = itertools.count()
         self.events = itertools.count()
         self.saves = itertools.count()
+        self.lines = itertools.count()
 
     def log(self, kind: str, name: str, what: str = "") -> None:
-        if kind == "return" or not self.job.cancelled:
+        if kind != "return" and self.job.cancelled:
+            return
+
+        line = json.dumps([self.job.id, self.job.attempt, kind, name, what])
+        if PROXY:
+            with closing(HTTPConnection(PROXY.removeprefix("http://"))) as connection:
+                connection.request("POST", f"/log?first={next(self.lines)}", line)
+                connection.getresponse().close()
+        else:
             # One write, because the threads of steps log too.
-            line = json.dumps([self.job.id, self.job.attempt, kind, name, what])
             os.write(1, f"{line}\n".encode())
 
     async def work(self, node: Node, name: str) -> str:

@@ -14,13 +14,17 @@ interface Node {
   name: string;
 }
 
-const { REPLAY_DEPLOY: deploy, REPLAY_VERSION: version } = process.env;
+const { REPLAY_DEPLOY: deploy, REPLAY_VERSION: version, REPLAY_URL: proxy } = process.env;
+// Set in the sandbox. See `hosted.py`.
+if (proxy) process.env.QUORATE_URL = proxy;
 
 class Interpreter {
   #entries = 0;
   #signals = 0;
   #events = 0;
   #saves = 0;
+  #postedLines = 0;
+  readonly #unposted: string[] = [];
 
   constructor(private readonly job: TaskJob) {}
 
@@ -30,7 +34,18 @@ class Interpreter {
 
   log(kind: string, name: string, what = ""): void {
     if (this.job.signal.aborted && kind !== "return") return;
-    process.stdout.write(`${JSON.stringify([this.job.id, this.job.attempt, kind, name, what])}\n`);
+
+    const line = `${JSON.stringify([this.job.id, this.job.attempt, kind, name, what])}\n`;
+    if (!proxy) process.stdout.write(line);
+    else if (this.#unposted.push(line) === 1) queueMicrotask(() => this.#post());
+  }
+
+  #post(): void {
+    const lines = this.#unposted.splice(0);
+    const url = `${proxy}/log?first=${this.#postedLines}`;
+    this.#postedLines += lines.length;
+    // The checker notices a line that is missing.
+    fetch(url, { method: "POST", body: lines.join("") }).catch(console.error);
   }
 
   async work(node: Node, name: string): Promise<string> {

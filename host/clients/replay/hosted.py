@@ -1,0 +1,126 @@
+"""Deploys an interpreter's source to the node's sandbox, in place of starting a process.
+
+The checker has to see each write before the worker has its answer, and a node drops log lines beyond
+a hundred a second. So a hosted interpreter gets the checker's proxy in `REPLAY_URL`, and:
+
+- copies it to `QUORATE_URL` before its worker runs. The proxy adds the token.
+- posts its log lines to `REPLAY_URL/log?first=N`. N counts the earlier lines of the same attempt, so
+  requests may overtake each other.
+
+The conformance suite covers the direct route from the sandbox to the node.
+"""
+
+import asyncio
+import json
+import os
+import shutil
+import tempfile
+import uuid
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from .checks import Event
+from .processes import OnEvent
+
+COMMENTS = {".py": "#", ".ts": "//", ".js": "//"}
+# Enough for the runs that a driver starts at once, and for their children.
+INSTANCES = 20
+
+
+@dataclass(frozen=True)
+class Sandbox:
+    """What it takes to deploy to the checker's node."""
+
+    quorate: str
+    url: str
+    token: str
+    # The unused ones among the ports that the node lets its agents reach.
+    ports: list[int]
+
+    @contextmanager
+    def port(self) -> Iterator[int]:
+        port = self.ports.pop()
+        try:
+            yield port
+        finally:
+            self.ports.insert(0, port)
+
+
+@dataclass(frozen=True)
+class Source:
+    entry: Path
+    sandbox: Sandbox
+
+    def copy(self, folder: Path, version: str) -> Path:
+        """Returns the copy's entry. A hosted worker's version follows from its code."""
+        shutil.copytree(self.entry.parent, folder, dirs_exist_ok=True)
+        entry = folder / self.entry.name
+        with entry.open("a") as file:
+            print(COMMENTS[entry.suffix], version, file=file)
+        return entry
+
+
+class Deployment:
+    """Each has a name of its own. Under one name, a run would stay with the code that began it."""
+
+    def __init__(self, source: Source, namespace: str, log: int) -> None:
+        self._source = source
+        self._namespace = namespace
+        self._log = log
+        self._name = f"replay-{uuid.uuid4().hex[:8]}"
+        self._removal: asyncio.Task[None] | None = None
+
+    @classmethod
+    async def start(cls, source: Source, settings: dict[str, str], log: int) -> "Deployment":
+        deployment = cls(source, settings["QUORATE_NAMESPACE"], log)
+        url = settings["QUORATE_URL"]
+        env = {name: it for name, it in settings.items() if name.startswith("REPLAY_") and it}
+        flags = [f"--env={name}={it}" for name, it in (env | {"REPLAY_URL": url}).items()]
+        flags += ["--name", deployment._name, "--http", url.removeprefix("http://")]
+        flags += ["--concurrency", str(INSTANCES)]
+
+        with tempfile.TemporaryDirectory() as stage:
+            entry = source.copy(Path(stage), env.get("REPLAY_VERSION", ""))
+            await deployment._run("deploy", str(entry), *flags)
+        return deployment
+
+    def drain(self) -> None:
+        self._removal = self._removal or asyncio.create_task(self._run("undeploy", self._name))
+
+    async def drained(self) -> None:
+        assert self._removal
+        await self._removal
+
+    async def kill(self) -> None:
+        self.drain()
+        await self.drained()
+
+    async def _run(self, *arguments: str) -> None:
+        sandbox = self._source.sandbox
+        env = {name: it for name, it in os.environ.items() if not name.startswith("QUORATE_")}
+        env |= {"QUORATE_URL": sandbox.url, "QUORATE_TOKEN": sandbox.token}
+        line = [sandbox.quorate, "agent", *arguments, "-n", self._namespace, "--timeout", "15m"]
+        process = await asyncio.create_subprocess_exec(
+            *line, env=env, stdout=self._log, stderr=self._log
+        )
+        assert await process.wait() == 0, f"`quorate agent {arguments[0]}` has failed"
+
+
+class PostedLog:
+    """Passes on the posted lines of each attempt in their order."""
+
+    def __init__(self, on_event: OnEvent) -> None:
+        self._on_event = on_event
+        self._next: dict[tuple[str, int], int] = defaultdict(int)
+        self._early: dict[tuple[str, int, int], Event] = {}
+
+    def add(self, first: int, lines: bytes) -> None:
+        for number, line in enumerate(lines.splitlines(), first):
+            task, attempt, *event = json.loads(line)
+            self._early[task, attempt, number] = Event(*event)
+            while due := self._early.pop((task, attempt, self._next[task, attempt]), None):
+                self._next[task, attempt] += 1
+                self._on_event(task, attempt, due)
