@@ -18,6 +18,7 @@ export default [
       "benches/**/*.mjs",
       "plugins/examples/order/js/*",
       "plugins/runtime/js/**",
+      "plugins/runtime/source/js/**",
       "plugins/templates/js/agent/*",
       "tests/deployed/**/*.mjs",
       "tests/processes/**/*.{js,mjs}",

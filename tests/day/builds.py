@@ -12,6 +12,9 @@ from pathlib import Path
 
 from .options import PROGRAMS, ROOT, Options
 
+_TYPESCRIPT_PAGE = ROOT / "host/clients/typescript/README.md"
+_TYPESCRIPT_TEMPLATE = PROGRAMS / "order.ts"
+
 
 def _excerpt(page: Path, pattern: str) -> str:
     found = re.search(pattern, page.read_text(), re.DOTALL | re.MULTILINE)
@@ -25,17 +28,19 @@ def python_order() -> str:
     return _excerpt(page, r"^## An order$.*?^```python\n(.*?)^worker\.run\(\)")
 
 
+def _typescript_source() -> str:
+    handler = _excerpt(_TYPESCRIPT_PAGE, r'^(worker\.task\("order".*?^\}[^\n]*\);)')
+    return _TYPESCRIPT_TEMPLATE.read_text().replace("// HANDLER", handler)
+
+
 def typescript_order(options: Options) -> Path:
     """Returns a program that has the handler of the TypeScript client's README."""
-    page = ROOT / "host/clients/typescript/README.md"
-    template = PROGRAMS / "order.ts"
     client = options.clients / "typescript"
     manifest = client / "package.json"
 
     def build(folder: Path) -> None:
-        handler = _excerpt(page, r'^(worker\.task\("order".*?^\}[^\n]*\);)')
         shutil.copytree(client / "src", folder / "src")
-        (folder / "src/order.ts").write_text(template.read_text().replace("// HANDLER", handler))
+        (folder / "src/order.ts").write_text(_typescript_source())
         # The program is inside the package, where "quorate" names the package itself.
         shutil.copy(manifest, folder)
 
@@ -48,8 +53,18 @@ def typescript_order(options: Options) -> Path:
         flags += ["--rootDir", "src", "--outDir", "dist"]
         subprocess.run([tsc, *flags, "src/index.ts", "src/order.ts"], cwd=folder, check=True)
 
-    sources = [page, template, manifest, client / "src"]
+    sources = [_TYPESCRIPT_PAGE, _TYPESCRIPT_TEMPLATE, manifest, client / "src"]
     return _cached(options, "typescript", sources, build) / "dist/order.js"
+
+
+def source_order(options: Options, folder: Path) -> Path:
+    """Writes the same program as source, and makes sure that the user's cache has its interpreter."""
+    folder.mkdir()
+    file = folder / "order.ts"
+    file.write_text(_typescript_source())
+
+    subprocess.run([options.binary, "plugin", "build", file.name], cwd=folder, check=True)
+    return file
 
 
 def hosted_order(options: Options) -> Path:

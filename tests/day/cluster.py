@@ -62,6 +62,8 @@ class Cluster:
         self.admin_token_file = home / "admin-token"
         self.token_file = home / "token"
         self.token_name = "applications"
+        # The hosts that hosted agents may reach. Set before the servers start.
+        self.allowed_hosts: list[str] = []
 
         self._options = options
         self._home = home
@@ -105,6 +107,7 @@ class Cluster:
             # Every chat moves to disk between its turns, as a month's chats would.
             "QUORATE_CLUSTER_SESSIONS_MIB": "4KiB",
             "QUORATE_PLUGINS_UNSIGNED": "true",
+            "QUORATE_PLUGINS_HTTP": ",".join(self.allowed_hosts),
             "QUORATE_PLUGINS_CACHE_DIR": str(self._options.cache / "compiled"),
         }
 
@@ -143,6 +146,8 @@ class Cluster:
         env = self.client_env() | {
             "QUORATE_TOKEN_FILE": str(self.admin_token_file),
             "QUORATE_OUTPUT": "json",
+            # A deploy from source needs the toolchain and the interpreter.
+            "XDG_CACHE_HOME": os.environ.get("XDG_CACHE_HOME") or str(Path.home() / ".cache"),
             "QUORATE_TIMEOUT": f"{self._options.hang_limit:g}",
         }
 

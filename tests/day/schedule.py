@@ -132,4 +132,7 @@ def _drains(site: Site) -> list[Event]:
 
 
 def _deploys(applications: Applications) -> list[Event]:
-    return [(f"deploy {fleet.name}", fleet.deploy) for fleet in applications.fleets]
+    return [
+        *((f"deploy {fleet.name}", fleet.deploy) for fleet in applications.fleets),
+        ("deploy from source", applications.source_orders.deploy),
+    ]

@@ -52,11 +52,14 @@ class Site:
         self.cluster = Cluster(options, home, self.reserve(2 * SERVERS), self.processes, verdict)
 
     async def open(self) -> None:
+        self.bank_url = await self.serve(Bank(self.effects, self.gates).pay)
+        self.bank_host = self.bank_url.removeprefix("http://")
+        self.cluster.allowed_hosts.append(self.bank_host)
+
         await self.cluster.create()
         self.balancer = Balancer(self.cluster, self.verdict)
         self.stack.push_async_callback(self.balancer.close)
 
-        self.bank_url = await self.serve(Bank(self.effects, self.gates).pay)
         self.model_url = await self.serve(self._ask_model) + "/v1/http/llm/v1"
         self.model_key = await self.cluster.create_token("models")
 

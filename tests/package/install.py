@@ -131,6 +131,9 @@ class Wheels(Installation):
         # The wheels stand in for this line, which installs the client from a checkout.
         self.assertIn("pip install", install)
 
+        # The deploy downloads its tools with pip, and waits for the interpreter to compile.
+        self.env |= {name: value for name, value in os.environ.items() if name.startswith("PIP_")}
+        self.env["QUORATE_TIMEOUT"] = str(WAIT)
         self.add_to_path(".venv/bin")
         dev = self.start_cluster()
         printed = self.output("sh", "-ec", f"trap 'kill $! 2>/dev/null || true' EXIT\n{commands}")
@@ -138,6 +141,7 @@ class Wheels(Installation):
 
         for expected in ["HELLO", "AGAIN, approved by Ada", "call 3", "hello", "I hold the lock"]:
             self.assertIn(expected, printed)
+        self.assertIn("HOSTED", printed)
 
     def test_local_cluster_finds_the_binary_without_the_path(self) -> None:
         self.assertEqual(self.output(".venv/bin/python", "-c", PYTHON_TEST), "packaged\n")

@@ -7,7 +7,7 @@ from . import office
 from .base import Application
 from .chat import Chat
 from .claims import Claims
-from .orders import HostedOrders, PythonOrders, TypeScriptOrders
+from .orders import HostedOrders, PythonOrders, SourceOrders, TypeScriptOrders
 from .streams import Streams
 
 
@@ -18,6 +18,7 @@ class Applications:
         self.chat = Chat(site)
         self.claims = Claims(site)
         self.hosted_orders = HostedOrders(site)
+        self.source_orders = SourceOrders(site)
         self.streams = Streams(site)
         self.attachments = office.Attachments(site)
 
@@ -27,6 +28,7 @@ class Applications:
             python_orders,
             typescript_orders,
             self.hosted_orders,
+            self.source_orders,
             self.streams,
             self.attachments,
             office.Reports(site),

@@ -1,4 +1,4 @@
-"""The manual's order workflow: in a Python worker, a TypeScript worker and a hosted agent."""
+"""The manual's order workflow: in Python and TypeScript workers, and hosted in two ways."""
 
 import asyncio
 import re
@@ -58,13 +58,10 @@ class PythonOrders(_Orders):
         self.site.effects.expect(f"charge book-{number}")
 
 
-class TypeScriptOrders(_Orders):
-    name = "typescript-orders"
-    users = 2
+class _LampOrders(_Orders):
+    """The users of programs/order.ts."""
 
-    def __init__(self, site: Site) -> None:
-        super().__init__(site)
-        self.fleet = Fleet(site, self.name, ["node", builds.typescript_order(site.options)])
+    users = 2
 
     async def request(self, number: int, random: Random) -> None:
         _, result = await self.place({"items": [f"lamp-{number}"]}, random)
@@ -72,6 +69,38 @@ class TypeScriptOrders(_Orders):
         expect_equal("the result", result.text, "done")
         self.site.effects.expect(f"charge lamp-{number}")
         self.site.effects.expect(f"postage lamp-{number}")
+
+
+class TypeScriptOrders(_LampOrders):
+    name = "typescript-orders"
+
+    def __init__(self, site: Site) -> None:
+        super().__init__(site)
+        self.fleet = Fleet(site, self.name, ["node", builds.typescript_order(site.options)])
+
+
+class SourceOrders(_LampOrders):
+    """The same file, deployed from source."""
+
+    name = "source-orders"
+
+    def __init__(self, site: Site) -> None:
+        super().__init__(site)
+        self._file = builds.source_order(site.options, site.home / self.name)
+
+    async def start(self) -> None:
+        await self.deploy()
+
+    async def deploy(self) -> None:
+        """Renames a step each time, so a run that changed its version would pause or pay twice."""
+        step = f'job.step("charge-{next(self.site.numbers)}"'
+        source, count = re.subn(r'job\.step\("charge[^"]*"', step, self._file.read_text())
+        assert count == 1, "the example no longer has the step `charge`"
+        self._file.write_text(source)
+
+        site = self.site
+        flags = f"--replicas 2 --concurrency 4 --http {site.bank_host} -e BANK_URL={site.bank_url}"
+        await site.cluster.run(f"agent deploy {self.name}/order.ts -n {self.name} {flags}")
 
 
 class HostedOrders(_Orders):
