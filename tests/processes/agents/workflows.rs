@@ -139,6 +139,25 @@ async fn names(cluster: &TestCluster, task: TaskId) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn steps_and_waits_that_overlap_a_step_get_a_warning() {
+    let cluster = one_slot().await;
+    for (script, warning) in [
+        ("begin pay; step ship; end pay; signal go", Some("`ship` overlaps the step `pay`")),
+        ("begin pay; signal go", Some("`go` overlaps the step `pay`")),
+        ("step pay; step ship; signal go", None),
+    ] {
+        let task = start(&cluster, script).await;
+        await_wait(&cluster, task, "go").await;
+
+        let explanation = cluster.run(&format!("task why {task}"));
+        match warning {
+            Some(warning) => assert_mentions(&explanation, &[warning]),
+            None => assert!(!explanation.contains("overlaps"), "{explanation}"),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn race_of_signals_and_a_timer_keeps_its_first_winner() {
     let cluster = one_slot().await;
     let race = "expect approve; expect reject; timer late 86400000; first approve reject late";

@@ -2,7 +2,7 @@
 
 use super::Endpoint;
 
-/// What happens to one attempt. An `Option<&Endpoint>` converts to the first two.
+/// The decision for one attempt. An `Option<&Endpoint>` converts to the first two.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Decision<'a> {

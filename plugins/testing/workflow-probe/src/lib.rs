@@ -56,6 +56,7 @@ fn run(line: &str, attempt: u32) -> Result<Option<String>, Fault> {
             Ok(format!("{name}@{attempt}").into_bytes())
         })?),
         ["big", name, bytes] => step(name, || Ok(vec![b'x'; number(bytes)?]))?.len().to_string(),
+        ["begin", name] => return journal::begin_step(name).map(|_recorded| None),
         ["end", name] => {
             return journal::end_step(name, &Outcome::Failed("no".into())).map(|()| None);
         }

@@ -71,7 +71,7 @@ class SharedLoop(Loop):
         asyncio._set_running_loop(self)
         self.is_busy = True
         try:
-            # asyncio lets these through, although it also passes them to whoever awaits the task.
+            # asyncio lets these through, although it also passes them to the code that awaits the task.
             with suppress(SystemExit, KeyboardInterrupt):
                 base._run_once()
         finally:
