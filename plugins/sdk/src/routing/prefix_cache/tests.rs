@@ -33,7 +33,11 @@ fn route(pool: &mut Pool, parts: &[(u64, usize)]) -> String {
 }
 
 /// Sends different questions after one shared text, and returns the servers that got them.
-fn ask(pool: &mut Pool, shared: (u64, usize), questions: core::ops::Range<u64>) -> BTreeSet<String> {
+fn ask(
+    pool: &mut Pool,
+    shared: (u64, usize),
+    questions: core::ops::Range<u64>,
+) -> BTreeSet<String> {
     questions.map(|question| route(pool, &[shared, (question, 2)])).collect()
 }
 
