@@ -239,7 +239,18 @@ async fn decisions_are_explained_and_replayed_with_another_policy() {
     };
     let turns = shares("round-robin");
     assert!(turns.iter().all(|turn| (27..=33).contains(turn)), "{turns:?}");
-    assert_eq!(shares("least-used"), [0, 0, 90], "one call at a time leaves nobody busy");
+
+    // One call at a time leaves nobody busy, but a load sample can arrive after its call has ended.
+    let mut least_used = vec![0; 3];
+    for node in 0..3 {
+        for recorded in env.at(node).detailed_decisions("balancer", 90).await.expect("decisions") {
+            let endpoints = recorded.decision.endpoints;
+            let first_least = (0..3).min_by_key(|index| endpoints[*index].reading.in_flight);
+            least_used[first_least.expect("three agents")] += 1;
+        }
+    }
+    least_used.sort_unstable();
+    assert_eq!(shares("least-used"), least_used);
     env.exits("policy replay no-such", 3, &[]);
 }
 

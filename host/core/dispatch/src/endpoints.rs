@@ -265,6 +265,13 @@ impl Endpoints {
         self.rows.get(index(slot)).map_or(0, |row| row.in_flight)
     }
 
+    /// The calls that other nodes had open at an agent in its latest load sample. `None` in a table
+    /// for tasks, whose own count covers all nodes.
+    pub(crate) fn of_other_nodes(&self, agent: AgentId) -> Option<i64> {
+        let slot = self.home.and(self.slot_of(agent))?;
+        Some(self.rows[index(slot)].of_other_nodes)
+    }
+
     /// The value of `feature` for the agent in `slot`, in the unit that `Feature` documents.
     pub fn value(&self, slot: Slot, feature: Feature) -> i64 {
         let Some(Candidate { node, capacity, weight, reading, details, .. }) = self.at(slot) else {

@@ -17,6 +17,7 @@ use quorate_types::replay::{
 use quorate_types::routing::WorkInputs;
 use quorate_types::{AgentId, PolicyEpoch, Requirements, Time};
 
+use crate::endpoints::Candidate;
 use crate::pool::{Choice, Pool};
 use crate::scopes::{PerScope, Scopes};
 use crate::work::WorkItem;
@@ -167,13 +168,15 @@ impl Record {
         let chosen = choice.candidate.agent;
         let table = pool.table();
         let endpoints = table.rows().map(|(candidate, in_flight)| {
-            let load = EndpointSnapshot {
-                agent: candidate.agent,
-                capacity: candidate.capacity,
-                // The count already includes this choice, which the policy did not see.
-                in_flight: in_flight - i64::from(candidate.agent == chosen),
-                reading: candidate.reading,
-            };
+            let Candidate { agent, capacity, mut reading, .. } = *candidate;
+            // The count already includes this choice, which the policy did not see.
+            let in_flight = in_flight - i64::from(agent == chosen);
+            // The sample may count calls of this node that have ended since.
+            if let Some(others) = table.of_other_nodes(agent) {
+                reading.in_flight = u32::try_from(in_flight + others).unwrap_or(u32::MAX);
+            }
+
+            let load = EndpointSnapshot { agent, capacity, in_flight, reading };
             let details = candidate.details.clone();
             let local = table.is_local(candidate);
             (load, RecordedEndpoint { details, weight: candidate.weight, local })
@@ -231,8 +234,9 @@ impl Record {
 
 #[cfg(test)]
 mod tests {
+    use quorate_types::{LoadSample, NodeId};
+
     use super::*;
-    use crate::endpoints::Candidate;
     use crate::policy_loader::{NativeSource, PolicyRef, PolicySource as _};
 
     fn work_at(now: Time) -> WorkItem<'static> {
@@ -268,6 +272,23 @@ mod tests {
         assert_eq!(recorder.newest(Time(3_000_000), 1)[0].decision.chosen, AgentId(2));
         recorder.disable();
         assert_eq!(recorder.decided(&wanted, &pool, &second, &work_at(Time(4_000_000))), None);
+    }
+
+    #[test]
+    fn record_leaves_out_a_sampled_call_that_has_ended() {
+        let (mut pool, mut recorder) = (pool(), Recorder::default());
+        pool.set_home(Some(NodeId(9)), &Labels::new());
+
+        // The sample has this node's call, and two of other nodes.
+        let first = pool.choose(None, 0).expect("non-empty pool");
+        pool.set_reading(AgentId(1), LoadSample { in_flight: 3, ..LoadSample::default() });
+        pool.close(first.decided, 70, Outcome::Ok);
+
+        let second = pool.choose(None, 0).expect("non-empty pool");
+        recorder.decided(&Arc::default(), &pool, &second, &work_at(Time(0)));
+        let recorded = recorder.newest(Time(0), 1).remove(0).decision;
+        let totals = recorded.endpoints.iter().map(|seen| seen.reading.in_flight);
+        assert_eq!(totals.collect::<Vec<_>>(), [2, 0, 0]);
     }
 
     #[test]

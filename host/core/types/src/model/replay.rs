@@ -108,7 +108,8 @@ pub struct EndpointSnapshot {
     pub capacity: u32,
     /// The agent's work in flight, as known to the deciding node.
     pub in_flight: i64,
-    /// The latest load sample from gossip.
+    /// The latest load sample from gossip. For a call, its `in_flight` includes the deciding node's
+    /// picks since that sample, and leaves out those that have ended.
     pub reading: LoadSample,
 }
 
