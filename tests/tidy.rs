@@ -255,6 +255,7 @@ const AGENT_MODULES: &[&str] = &[
     "redact",
     "console",
     "output",
+    "gateway",
     "wasi",
     "workflow_history",
     "workflow_run",

@@ -5,9 +5,6 @@ use quorate_types::deployment::{DeploymentName, DeploymentSpec};
 use quorate_types::secret::SecretValues;
 use quorate_types::{Digest, Index};
 
-use crate::context::Ctx;
-use crate::request::decrypt_all;
-
 /// The deployment for which a component is prepared.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeploymentLoad {
@@ -30,11 +27,6 @@ impl DeploymentLoad {
     pub(crate) fn of(record: &Deployment, key: Option<Index>) -> Self {
         let kept = record.from_source.then(|| record.kept.clone());
         Self { key, id: record.id.clone(), spec: record.spec.clone(), kept, secrets: None }
-    }
-
-    /// Adds the secrets, because a worker's source often reads them as it loads.
-    pub(crate) fn for_trial(self, cx: &Ctx<'_>) -> Self {
-        Self { secrets: decrypt_all(cx, &self.id.namespace, &self.spec.secrets).ok(), ..self }
     }
 }
 

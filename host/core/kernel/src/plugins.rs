@@ -23,6 +23,7 @@ use crate::context::Ctx;
 use crate::hosting::DeploymentLoad;
 use crate::io::{DryRun, Effect, Preparation, PreparationError, PreparedComponent, Ticket};
 use crate::message::{PendingId, PolicySlot, ToAgents, ToPlugins};
+use crate::request::for_trial;
 use crate::routing::Routing;
 
 /// The status of a slot whose component runs on this node.
@@ -177,7 +178,7 @@ impl Plugins {
         let plugin = slot.strip_prefix(AGENT_SLOT_PREFIX);
         let plugin = plugin.filter(|_plugin| matches!(cause, Cause::Activation(_)));
         let upgrades = cx.view.system().deployments().filter(|it| Some(&*it.plugin) == plugin);
-        let upgrades = upgrades.map(|record| DeploymentLoad::of(record, None).for_trial(cx));
+        let upgrades = upgrades.map(|record| for_trial(cx, DeploymentLoad::of(record, None)));
         let preparation = Preparation {
             // The scope makes no difference to the checks of a component.
             slot: PolicyKind::of_slot(&slot).map_or(&*slot, |kind| kind.name()).to_owned(),

@@ -47,7 +47,7 @@ use self::journal_writes::JournalWrites;
 use self::kv::KvBatches;
 use self::pending::{BACKOFF_INITIAL, Origin, Pending, PendingTable, Stage};
 use self::read_index::Reads;
-pub(crate) use self::secrets::decrypt_all;
+pub(crate) use self::secrets::for_trial;
 use self::task_keys::TaskKeys;
 use crate::context::{Ctx, NodeState};
 use crate::frame::{self, OpResult, Operation, OperationError, Response, reject, reply};

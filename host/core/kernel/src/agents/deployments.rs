@@ -26,6 +26,7 @@ use crate::context::{Ctx, needs_upgrade};
 use crate::hosting::DeploymentLoad;
 use crate::io::{DryRun, Effect, Preparation, PreparationError, PreparedComponent, Ticket};
 use crate::message::PendingId;
+use crate::request::for_trial;
 
 /// Components being checked. Each is held in memory; further deployments are rejected as busy.
 const CHECKS_MAX: usize = 8;
@@ -139,7 +140,8 @@ impl Deployments {
         let deployed = cx.view.system().deployment(&check.id);
         let is_new = deployed.is_none_or(|deployment| deployment.digest != check.digest);
         let (id, spec) = (check.id.clone(), check.spec.clone());
-        let load = DeploymentLoad { key: None, id, spec, kept: None, secrets: None }.for_trial(cx);
+        let load = DeploymentLoad { key: None, id, spec, kept: None, secrets: None };
+        let load = for_trial(cx, load);
         let preparation = Preparation {
             dry_run: is_new.then(DryRun::default),
             ..preparation(cx, check.digest, load)

@@ -17,6 +17,7 @@ use quorate_types::{GroupId, NodeId, Reply, Request, RequestError};
 use super::plan::{Answer, Plan, Planned};
 use crate::context::Ctx;
 use crate::frame::{reject, reply};
+use crate::hosting::DeploymentLoad;
 use crate::message::Target;
 
 const SYSTEM: GroupId = GroupId::SYSTEM;
@@ -96,7 +97,7 @@ fn fetch(cx: &Ctx<'_>, id: &DeploymentName, node: NodeId) -> Answer {
 }
 
 /// The values of a namespace's secrets with these names.
-pub(crate) fn decrypt_all(
+fn decrypt_all(
     cx: &Ctx<'_>,
     namespace: &str,
     names: &BTreeSet<String>,
@@ -107,6 +108,13 @@ pub(crate) fn decrypt_all(
         Ok((name.clone(), decrypt(cx, &id, cx.view.system().secret(&id).ok_or_else(absent)?)?))
     });
     values.collect()
+}
+
+/// Adds the secrets for the leader's trial start, because a worker's source often reads them as it
+/// loads.
+pub(crate) fn for_trial(cx: &Ctx<'_>, load: DeploymentLoad) -> DeploymentLoad {
+    let secrets = decrypt_all(cx, &load.id.namespace, &load.spec.secrets).ok();
+    DeploymentLoad { secrets, ..load }
 }
 
 fn decrypt(

@@ -11,9 +11,9 @@ use quorate_types::feature_level::{
 use quorate_types::plugin::RegistryChange;
 
 use super::System;
+use super::agents::check_sources;
 use super::audit_rules::audit_note;
 use super::context::Ctx;
-use super::deployments::check_sources;
 use super::nodes::Hosts;
 use super::swarms::SwarmReview;
 use super::tables::Tables;
@@ -216,7 +216,9 @@ impl System {
             DeploymentCommand::Undeploy(id) => deployments.undeploy(index, &id, hosts)?,
             DeploymentCommand::Report(id, report) => deployments.record_report(&id, report, hosts),
             DeploymentCommand::SetVersions(report) => {
-                self.agents.set_versions(cx, report, swarms)?
+                self.agents.set_versions(cx, report, |agents, spec, options| {
+                    swarms.with_joined(agents, spec, options)
+                })?
             }
             DeploymentCommand::Free(unused) => deployments.free(&unused, hosts),
             DeploymentCommand::Place(placements) => {

@@ -4,28 +4,24 @@
 //! agent that may register only from the node on which it is placed, so a node with an outdated
 //! view cannot take back a replica that has moved.
 
+mod validation;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_types::agent::{AgentOptions, Registration};
 use quorate_types::deployment::{
-    DeploymentName, DeploymentSpec, KEPT_VERSIONS_MAX, LoadStatus, NodeReport, REPLICAS_MAX,
-    Replicas, SourceVersion, split_replica_name, too_many_versions,
+    DeploymentName, DeploymentSpec, KEPT_VERSIONS_MAX, LoadStatus, NodeReport, Replicas,
+    split_replica_name, too_many_versions,
 };
 use quorate_types::error::legacy::NOT_PLACED;
-use quorate_types::limits::CAPABILITIES_MAX;
-use quorate_types::member::check_labels;
 use quorate_types::plugin::{AGENT_SLOT_PREFIX, Version, agent_slot};
 use quorate_types::queue::ScopedName;
 use quorate_types::restriction::Restriction;
-use quorate_types::routing::{WEIGHT_MAX, check_agent_labels};
-use quorate_types::secret::check_variables;
-use quorate_types::swarm::check_swarms;
 use quorate_types::text::clipped;
-use quorate_types::{
-    AgentSpec, Digest, Faults, Incarnation, Index, NodeId, PolicyEpoch, RequestError,
-};
+use quorate_types::{Digest, Faults, Index, NodeId, PolicyEpoch, RequestError};
 
+pub use self::validation::check_deployment;
 use super::agents::Agents;
 use super::context::Ctx;
 use super::council::Council;
@@ -35,7 +31,7 @@ use super::records::{Agent, Deployment, Policy, Replica};
 use super::secrets::Secrets;
 use super::table::{Item, Stored, Table};
 use crate::command::{NewDeployment, Placement, RetireAgent, UnusedVersions};
-use crate::limits::{ROLE_AGENTS_MAX, check_agent, check_name};
+use crate::limits::check_name;
 use crate::stores::{Store, Usage};
 
 /// The reason with which a replica retires when its deployment no longer needs it.
@@ -45,89 +41,8 @@ pub const REPLICA_STOPPED: &str = "its deployment stopped it";
 const DEPLOYMENTS_MAX: usize = 2048;
 /// Replicas that all deployments together may ask for by number: half of the agent registry.
 const TOTAL_REPLICAS_MAX: u32 = 32_768;
-/// Leaves space for a replica's number within an agent's name.
-const NAME_BYTES_MAX: usize = 120;
-/// Grants, and HTTP hosts, of one deployment.
-const LIST_MAX: usize = 64;
 /// A record holds up to one report from each of 256 nodes.
 const REPORT_BYTES_MAX: usize = 512;
-
-/// Validates a deployment's name and settings.
-///
-/// # Errors
-/// `Invalid` or `TooLarge`, naming the field.
-pub fn check_deployment(id: &DeploymentName, spec: &DeploymentSpec) -> Result<(), RequestError> {
-    let invalid = |reason: String| Err(RequestError::Invalid(reason));
-    if !(1..=NAME_BYTES_MAX).contains(&id.name.len()) || id.name.contains(char::is_control) {
-        return invalid(format!(
-            "a deployment's name must have 1 to {NAME_BYTES_MAX} bytes, and no control characters"
-        ));
-    }
-    check_agent(&AgentSpec {
-        namespace: id.namespace.clone(),
-        name: id.name.clone(),
-        node: NodeId::default(),
-        node_incarnation: Incarnation::default(),
-        capabilities: spec.capabilities.clone().unwrap_or_default(),
-        slots: spec.slots,
-        hosted: true,
-    })?;
-    let is_standby = spec.standby_for.is_some();
-    let standbys_max = u32::try_from(ROLE_AGENTS_MAX - 1).unwrap_or(REPLICAS_MAX);
-    let limit = if is_standby { standbys_max } else { REPLICAS_MAX };
-    match spec.replicas {
-        Replicas::Count(count) if count > limit => {
-            return invalid(format!("too many replicas: {count}; the limit is {limit}"));
-        }
-        Replicas::EveryNode if is_standby => {
-            return invalid(format!("a standby needs a number of replicas, at most {limit}"));
-        }
-        Replicas::Count(_) | Replicas::EveryNode => {}
-    }
-    if let Some(primary) = &spec.standby_for {
-        check_name("standby_for", primary)?;
-        if split_replica_name(primary).is_some_and(|(name, _number)| name == id.name) {
-            return invalid("a deployment cannot be a standby for its own replica".to_owned());
-        }
-    }
-    if spec.weight > WEIGHT_MAX {
-        return invalid(format!("weight is {}; it must be from 0 to {WEIGHT_MAX}", spec.weight));
-    }
-    let grants = spec.grants.iter().flatten();
-    if grants.clone().count().max(spec.http.len()) > LIST_MAX {
-        return invalid(format!("too many grants or HTTP hosts; the limit is {LIST_MAX} of each"));
-    }
-    grants.into_iter().try_for_each(|grant| check_name("a grant", grant))?;
-    spec.http.iter().try_for_each(|host| check_name("an HTTP host", host))?;
-    check_labels(&spec.on).map_err(RequestError::Invalid)?;
-    check_agent_labels(&spec.labels)?;
-    check_variables(&spec.env, &spec.secrets)?;
-    spec.check_instance_settings()?;
-    check_swarms(&spec.swarms)
-}
-
-/// Validates the versions that an agent says it serves.
-pub(super) fn check_sources(
-    options: &AgentOptions,
-    versions: &[SourceVersion],
-) -> Result<(), RequestError> {
-    let limit = if options.deployment.is_some() { 2 * KEPT_VERSIONS_MAX } else { 0 };
-    let is_valid = |version: &SourceVersion| {
-        let lengths =
-            [version.capabilities.names().len(), version.pausing.len(), version.queues.len()];
-        version.name == version.digest.short() && lengths.iter().all(|it| *it <= CAPABILITIES_MAX)
-    };
-    if versions.len() > limit || !versions.iter().all(is_valid) {
-        let reason = "only the replica of a deployment from source can list its versions";
-        return Err(RequestError::Invalid(reason.to_owned()));
-    }
-
-    for version in versions {
-        let names = version.capabilities.names().iter().chain(&version.pausing);
-        names.chain(&version.queues).try_for_each(|name| check_name("a name", name))?;
-    }
-    Ok(())
-}
 
 const fn fixed_count(replicas: Replicas) -> u32 {
     if let Replicas::Count(count) = replicas { count } else { 0 }

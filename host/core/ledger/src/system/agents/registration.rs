@@ -6,26 +6,48 @@
 
 use std::sync::Arc;
 
-use quorate_types::agent::Registration;
-use quorate_types::deployment::{ReplicaVersions, SourceVersion};
+use quorate_types::agent::{AgentOptions, Registration};
+use quorate_types::deployment::{KEPT_VERSIONS_MAX, ReplicaVersions, SourceVersion};
 use quorate_types::feature_level::{
     FEATURE_LEVEL_DRAINS, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_MOVES,
 };
+use quorate_types::limits::CAPABILITIES_MAX;
 use quorate_types::recovery::Loss;
 use quorate_types::routing::AgentProfile;
 use quorate_types::{AgentId, AgentSpec, EventKind, Incarnation, NodeId, RequestError};
 
 use super::{Agents, Tag};
 use crate::command::{AgentMove, RetireAgent, SetCapabilities};
-use crate::limits::{BUSY_RETRY_MS, check_agent, clip};
+use crate::limits::{BUSY_RETRY_MS, check_agent, check_name, clip};
 use crate::outcome::{Outcome, StepResult};
 use crate::system::context::Ctx;
-use crate::system::deployments::check_sources;
 use crate::system::drains::Drains;
 use crate::system::members::MemberList;
 use crate::system::nodes::{Hosts, Nodes};
 use crate::system::records::{Agent, Node, Retired};
-use crate::system::swarms::Swarms;
+
+/// Validates the versions that an agent says it serves.
+pub(in crate::system) fn check_sources(
+    options: &AgentOptions,
+    versions: &[SourceVersion],
+) -> Result<(), RequestError> {
+    let limit = if options.deployment.is_some() { 2 * KEPT_VERSIONS_MAX } else { 0 };
+    let is_valid = |version: &SourceVersion| {
+        let lengths =
+            [version.capabilities.names().len(), version.pausing.len(), version.queues.len()];
+        version.name == version.digest.short() && lengths.iter().all(|it| *it <= CAPABILITIES_MAX)
+    };
+    if versions.len() > limit || !versions.iter().all(is_valid) {
+        let reason = "only the replica of a deployment from source can list its versions";
+        return Err(RequestError::Invalid(reason.to_owned()));
+    }
+
+    for version in versions {
+        let names = version.capabilities.names().iter().chain(&version.pausing);
+        names.chain(&version.queues).try_for_each(|name| check_name("a name", name))?;
+    }
+    Ok(())
+}
 
 /// Returns whether a running hosted agent registered without its plugin's name, before the feature
 /// level allowed it. Adding the name does not start a new incarnation.
@@ -177,7 +199,11 @@ impl Agents {
         &mut self,
         cx: &mut Ctx<'_>,
         report: ReplicaVersions,
-        all_swarms: &Swarms,
+        with_joined_swarms: impl FnOnce(
+            &Self,
+            &AgentSpec,
+            AgentOptions,
+        ) -> Result<AgentOptions, RequestError>,
     ) -> Result<(), RequestError> {
         let ReplicaVersions { agent: id, incarnation, versions, slots, swarms } = report;
         let before = self.find_live(id, incarnation)?;
@@ -190,7 +216,7 @@ impl Agents {
         check_agent(&agent.spec)?;
         if let Some(swarms) = swarms {
             agent.options.swarms = swarms;
-            agent.options = all_swarms.with_joined(self, &agent.spec, agent.options)?;
+            agent.options = with_joined_swarms(self, &agent.spec, agent.options)?;
         }
 
         // Paused runs try a version that has come up since they began to fail.
