@@ -34,10 +34,11 @@ PAGES = (
     "guides/typescript-sessions",
 )
 # These need further packages or arguments. The tests of the council's guide, and the soak suites
-# `examples` and `chat`, run their handlers.
+# `examples`, `chat` and `hosted`, run their handlers.
 OTHER_PAGES = (
     "guides/browsers",
     "guides/council",
+    "guides/hosted-workers",
     "guides/langgraph",
     "guides/pydantic-ai",
     "start/tutorial",
