@@ -60,6 +60,14 @@ class Packaging(unittest.TestCase):
         self.assertEqual((self.description, self.shipped), ({}, set()))
         return stderr
 
+    def test_only_the_cleanup_of_the_user_gets_a_warning(self):
+        # A worker in the home folder has the tools' cache below it.
+        self.project = Path(shutil.copytree(self.project, self.folder / ".cache/project"))
+        self.assertEqual(self.package(START + END), "")
+
+        cleanup = START + HANDLER + "with open(__file__):\n    worker.run()\n"
+        self.assertRegex(self.package(cleanup), r"\Awarning: worker.py:7: .* cleans up .*\n\Z")
+
     def test_the_description_comes_from_the_worker(self):
         options = "concurrency=3, queues='fast', swarms=['all'], labels={'a': 'b'}, weight=2"
         session = "@worker.session(on_failure='pause')\ndef chat(job, message): ...\n"

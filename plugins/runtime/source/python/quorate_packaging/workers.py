@@ -2,6 +2,7 @@
 
 import ast
 import functools
+import itertools
 import os
 import threading
 import traceback
@@ -84,7 +85,8 @@ def _warn_of_cleanup(folder: Path) -> None:
     if not any(frame.filename == entry.__file__ and frame.name == "run" for frame in stack):
         return
 
-    for frame in stack:
+    # This tool's own frames are in the folder too, if the worker is in the user's home.
+    for frame in itertools.dropwhile(lambda frame: frame.filename != entry.__file__, stack):
         if Path(frame.filename).is_relative_to(folder) and _is_before_cleanup(frame):
             warn(
                 f"{os.path.relpath(frame.filename, folder)}:{frame.lineno}: in the sandbox, the"
