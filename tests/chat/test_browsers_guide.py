@@ -1,4 +1,4 @@
-"""Runs the programs of docs/guides/browsers.md, and drives its page in Chromium."""
+"""Runs the programs of docs/guides/events.md, and drives its page in Chromium."""
 
 import re
 from collections.abc import Iterator
@@ -11,7 +11,7 @@ from example import EXAMPLE, DevExample
 from manual import BLOCK
 from playwright.sync_api import Page, expect
 
-GUIDE = EXAMPLE.parents[1] / "guides/browsers.md"
+GUIDE = EXAMPLE.parents[1] / "guides/events.md"
 
 
 class Guide(DevExample):

@@ -1,4 +1,4 @@
-"""The procedures of docs/operate/backup.md and docs/operate/erasing.md."""
+"""The procedures of docs/operate/backup.md and docs/operate/retention.md."""
 
 from ..applications import Applications
 from ..site import Site

@@ -4,7 +4,7 @@
 //! may be missing, no task may be completed twice, and all nodes must hold the same state.
 //!
 //! The default run checks the reports of [`partitions`], and then injects each network fault once.
-//! The filter `partitions` runs only the first part. `docs/internals/chaos.md` lists the flags.
+//! The filter `partitions` runs only the first part. `docs/internals/soak.md` lists the flags.
 
 #![expect(clippy::expect_used, reason = "a run that cannot go on has failed")]
 #![allow(clippy::print_stdout, reason = "what it prints is its result")]

@@ -14,9 +14,9 @@ use crate::manual::code_block;
 use crate::mounts::has_programs;
 
 const HANDLERS: &str = include_str!("../../../docs/guides/handlers.md");
-const HTTP_WORKER: &str = include_str!("../../../docs/guides/http-worker.md");
+const HTTP_WORKER: &str = include_str!("../../../docs/reference/worker-protocol.md");
 const RUST_CLIENT: &str = include_str!("../../../docs/guides/rust-client.md");
-const RUST_SESSIONS: &str = include_str!("../../../docs/guides/rust-sessions.md");
+const RUST_SESSIONS: &str = include_str!("../../../docs/guides/rust-client.md");
 
 /// Compiles code, and fails the test unless the page has the same code.
 macro_rules! from_page {

@@ -8,8 +8,8 @@ use crate::guests::wasi::pin_dependencies;
 use crate::harness::{TestCluster, http};
 use crate::manual::code_block;
 
-const HOSTED_SESSIONS: &str = include_str!("../../../../docs/guides/hosted-sessions.md");
-const JAVASCRIPT: &str = include_str!("../../../../docs/guides/javascript.md");
+const HOSTED_SESSIONS: &str = include_str!("../../../../docs/guides/hosted-workflows.md");
+const JAVASCRIPT: &str = include_str!("../../../../docs/guides/languages.md");
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "soak suite: toolchains"]

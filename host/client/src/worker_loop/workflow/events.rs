@@ -1,5 +1,5 @@
 //! An attempt's events, on their way to readers and to storage. The contract is
-//! `docs/reference/event-protocol.md`.
+//! `docs/reference/session-protocol.md`.
 
 mod buffer;
 mod recorded;
