@@ -1,4 +1,5 @@
-# Builds and installs the packages on each platform. A tag also drafts a release with their files.
+# Builds and installs the packages on each platform, and builds and starts the container image. A tag
+# also drafts a release with their files.
 # Nothing is uploaded to a package registry. `.ci/soak actionlint` checks this file.
 name: Release
 
@@ -82,10 +83,44 @@ jobs:
           path: target/dist/quorate*
           if-no-files-found: error
 
+  image:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    name: Container image on ${{ matrix.runner }}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+
+      - name: Build the image that the Kubernetes manifest names
+        run: |
+          image=$(sed -n 's/^ *image: //p' host/deploy/kubernetes.yaml)
+          version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
+          docker build --file host/deploy/Dockerfile --tag "$image" --tag "$image:$version" .
+          echo "IMAGE=$image" >>"$GITHUB_ENV"
+          echo "VERSION=$version" >>"$GITHUB_ENV"
+
+      - name: Run the demo in the image
+        run: docker run --rm "$IMAGE" demo
+
+      - name: Save the image
+        run: |
+          docker save "$IMAGE:latest" "$IMAGE:$VERSION" | gzip >"quorate-$VERSION-$(uname -m)-image.tar.gz"
+
+      - uses: actions/upload-artifact@v6
+        with:
+          name: image-${{ matrix.runner }}
+          path: quorate-*-image.tar.gz
+          if-no-files-found: error
+
   draft:
     name: Draft the release
     if: github.ref_type == 'tag'
-    needs: package
+    needs: [package, image]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
