@@ -16,6 +16,7 @@ export default [
   {
     files: [
       "benches/**/*.mjs",
+      "docs/site/*.mjs",
       "plugins/examples/order/js/*",
       "plugins/runtime/js/**",
       "plugins/runtime/source/js/**",

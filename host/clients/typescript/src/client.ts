@@ -88,7 +88,8 @@ export class Client {
 
   /**
    * Submits a task, and returns its id once a quorum has stored it. Concurrent submissions share
-   * requests. A task that was sent before `signal` aborted may still be stored.
+   * requests. A task that was sent before `signal` aborted may still be stored. An input above 64
+   * KiB is stored as a blob.
    */
   async submit(
     capability: string | readonly string[],
@@ -131,6 +132,10 @@ export class Client {
    * Submits a task for each of any number of inputs, in batches, and returns the ids in the same
    * order. Input N gets the idempotency key `KEY/N`, so a repeat with the same `key` adds only the
    * missing tasks. If it stops early, `SubmitManyError` tells which tasks were accepted.
+   *
+   * The tasks are not submitted atomically. For a repeat, pass all the inputs in the same order,
+   * and reuse a computed `deadline` or `notBefore`. A task that differs from the accepted one is a
+   * conflict.
    */
   submitMany(
     capability: string | readonly string[],
@@ -155,7 +160,13 @@ export class Client {
     return this.#get(`/v1/tasks/${segment(id)}`, TASK);
   }
 
-  /** Waits until a task has ended in any way. The task goes on after a timeout. */
+  /**
+   * Waits until a task has ended in any way. The task goes on after a timeout.
+   *
+   * The returned task has no `run`. A client's concurrent waits share at most 14 requests, each for
+   * up to 10,000 tasks. At a node of an earlier release, the client watches 32 tasks and polls for
+   * the others.
+   */
   wait(id: string, settings: options.WaitOptions = {}): Promise<Task> {
     return this.#waiter.wait(id, settings);
   }
@@ -179,6 +190,9 @@ export class Client {
    * Iterates over a task's output while it runs, and resumes across failovers. A task that streams
    * nothing, or has completed already, gives its whole result. Ends when the task completes, and
    * throws `TaskFailedError` if it ends in another way.
+   *
+   * The leader keeps only the last 1 MiB of a running task's output. A reader that starts or falls
+   * further behind gets nothing more until the task completes or starts over.
    */
   follow(id: string, settings: options.WaitOptions = {}): AsyncGenerator<OutputChunk, void> {
     return this.#waiter.follow(id, settings);
@@ -220,7 +234,10 @@ export class Client {
     return workflows.submitGraph(this, tasks, settings);
   }
 
-  /** Sends a signal, also before the task waits for it. Another value throws `ConflictError`. */
+  /**
+   * Sends a signal, also before the task waits for it. Another value throws `ConflictError`. So do
+   * a signal that has timed out and a finished task.
+   */
   signal(id: string, name: string, value?: unknown): Promise<void> {
     return workflows.signal(this, id, name, value);
   }
@@ -354,7 +371,10 @@ export class Client {
     await this.#command("DELETE", `/v1/schedules/${segment(name)}`, this.http.scope());
   }
 
-  /** Calls an agent. A call that may have run is repeated only if it is `idempotent`. */
+  /**
+   * Calls an agent. A call that may have run is repeated only if it is `idempotent`. `timeoutMs` is
+   * 10 seconds by default.
+   */
   async call(
     capability: string | readonly string[],
     input?: unknown,
@@ -581,7 +601,10 @@ export class Client {
     return Lease.grant(this.http, partitionKey, ttlMs);
   }
 
-  /** Waits for a lock, and holds it until it is released. */
+  /**
+   * Waits for a lock, and holds it until it is released. Waiters get the lock in order of arrival,
+   * however long they wait, and also across a failover.
+   */
   lock(name: string, settings: options.LockOptions = {}): Promise<Lock> {
     return Lock.acquire(this.http, name, settings);
   }

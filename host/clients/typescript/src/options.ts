@@ -41,13 +41,17 @@ export interface WorkerOptions extends ClientOptions {
   calls?: boolean;
   /** Makes the worker a standby for the agent of this name. */
   standbyFor?: string;
-  /** The labels that the balancer sees, such as `{ zone: "a" }`. */
+  /** The labels that the balancer sees, such as `{ zone: "a" }`. A worker has at most 32. */
   labels?: Record<string, string>;
-  /** The worker's share of work under weighted policies. The default is 1. */
+  /** The worker's share of work under weighted policies, from 0 to 1,000,000. The default is 1. */
   weight?: number;
   /**
    * Returns the metrics that the balancer sees. It is called about once a second, and must not
    * block the event loop. While it fails, nothing is reported.
+   *
+   * A worker has at most 16 metrics. If the function fails or a node refuses a report, the worker
+   * logs each kind of failure once and keeps serving. Its last metrics become stale after 10
+   * seconds.
    */
   metrics?: () => Metrics | PromiseLike<Metrics>;
   /**
@@ -68,7 +72,7 @@ export interface SubmitOptions {
   fairnessKey?: string;
   /** Sends tasks with the same key to the same agent, if the policy supports it. */
   routingKey?: string;
-  /** An estimate of the effort for the balancer: a whole number, in a unit of your choice. */
+  /** An estimate of the effort for the balancer: a whole number below 2^32, in any unit. */
   cost?: number;
   labels?: Record<string, string>;
   delayMs?: number;
@@ -200,7 +204,7 @@ export interface CallOptions extends WaitOptions {
   key?: string;
   /** The labels that the balancer sees. */
   labels?: Record<string, string>;
-  /** An estimate of the effort for the balancer: a whole number, in a unit of your choice. */
+  /** An estimate of the effort for the balancer: a whole number below 2^32, in any unit. */
   cost?: number;
 }
 
@@ -257,7 +261,8 @@ export interface TaskListOptions extends RetryFilters {
   roots?: boolean;
   /**
    * `true` selects the tasks that wait for a signal, child, sleep or dependency, whose state is
-   * `queued`. `false` leaves them out.
+   * `queued`. `false` leaves them out. A node of an earlier release refuses this option as
+   * `invalid`.
    */
   waiting?: boolean;
   /** Starts with the latest submission. The default order is by id. */

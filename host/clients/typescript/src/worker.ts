@@ -98,7 +98,8 @@ export class Worker {
 
   /**
    * Replaces all of the worker's metrics, and returns at once. The worker reports these values
-   * about once a second until the next call.
+   * about once a second until the next call. Use it only in a worker that has no `metrics`
+   * function.
    */
   reportMetrics(metrics: Metrics): void {
     this.#metrics.set(metrics);

@@ -1,4 +1,17 @@
-"""Client and worker library for Quorate. Start with `Worker`, `Client` or `AsyncClient`."""
+"""Client and worker library for Quorate. Start with `Worker`, `Client` or `AsyncClient`.
+
+## Values of the wrong type
+
+A value that has no JSON form, such as `NaN` or a set, is an error. An option of the wrong type is an
+error that names the option. These only get a warning:
+
+- A duration that `float()` accepts, such as `False` or `"25"`, is that number of seconds.
+- `timeout=None` of a call is the client's timeout, and that of a client is 30 seconds.
+- A false `not_before`, `deadline` or `fields`, such as `0`, is ignored.
+- A file in `put_blob` stands for its content.
+
+Each warning appears once, in the logger `quorate`.
+"""
 
 from ._agents import Agent
 from ._blocking import Client, Session

@@ -234,7 +234,11 @@ class Client:
     def lock(
         self, name: str, *, ttl: Duration = 10, timeout: Duration | None = None
     ) -> AbstractContextManager[Lock]:
-        """Holds a lock during a `with` block. Waits for it for at most `timeout`."""
+        """Holds a lock during a `with` block. Waits for it for at most `timeout`.
+
+        Waiters get the lock in order of arrival, however long they wait, and also across a
+        failover.
+        """
         return self._hold(self._client.lock(name, ttl=ttl, timeout=timeout))
 
     # These two are methods so that a watch or a lock keeps its client from being closed.

@@ -49,6 +49,8 @@ class Connection:
         """Sends JSON to any route that is not a call, and returns the response's JSON.
 
         The client's namespace is not added, because not every route takes one.
+
+        The keyword arguments are the query parameters.
         """
         return await self._http.any_json(method, path, body, query=query, once=method != "GET")
 

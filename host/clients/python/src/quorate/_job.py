@@ -137,6 +137,8 @@ class Job(Payload):
         A step's events, up to 1 MiB, are stored with its result, and dropped if its try fails.
         Outside steps, every attempt must emit the same events, and readers get each of them once.
         Start a thread that emits with `asyncio.to_thread` or `contextvars.copy_context().run`.
+
+        On a thread without the handler's or a step's context, this raises `PermanentError`.
         """
         run = self._workflow("emit")
         try:

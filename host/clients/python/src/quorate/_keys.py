@@ -122,7 +122,11 @@ class Keys(Connection):
     def lock(
         self, name: str, *, ttl: Duration = 10, timeout: Duration | None = None
     ) -> AbstractAsyncContextManager[Lock]:
-        """Holds a lock during an `async with` block. Waits for it for at most `timeout`."""
+        """Holds a lock during an `async with` block. Waits for it for at most `timeout`.
+
+        Waiters get the lock in order of arrival, however long they wait, and also across a
+        failover.
+        """
         return _lease.lock(self._http, name, ttl, timeout)
 
 

@@ -59,6 +59,8 @@ class Submissions(Connection):
         `fields` sets any other task field of the API.
 
         Concurrent submissions share requests. Each keeps its own key, error and trace.
+
+        An input above 64 KiB is stored as a blob. A `cost` is a whole number below 2^32.
         """
         options = SubmitOptions(
             queue=queue,
@@ -167,6 +169,9 @@ class Submissions(Connection):
         Takes the options of `submit`. Input N gets the idempotency key `KEY/N`, so a repeat with
         the same `key`, inputs and options creates no task twice. The tasks are not submitted
         atomically: `SubmitManyError` tells which were accepted, and has the `key` for a repeat.
+
+        For a repeat, pass all the inputs in the same order, and reuse a computed `deadline` or
+        `not_before`. A task that differs from the accepted one is a conflict.
         """
         is_one = isinstance(inputs, str | bytes | bytearray | memoryview | Mapping | Payload)
         if is_one or not isinstance(inputs, Iterable):

@@ -95,7 +95,11 @@ class Tasks(Submissions):
         return await self._http.json("GET", f"/v1/tasks/{segment(id)}", Task.parse)
 
     async def wait(self, id: str, *, timeout: Duration | None = None) -> Task:
-        """Waits until a task has ended in any way. The task goes on after a timeout."""
+        """Waits until a task has ended in any way. The task goes on after a timeout.
+
+        A client's concurrent waits share at most 14 requests, each for up to 10,000 tasks. At a
+        node of an earlier release, the client watches 32 tasks and polls for the others.
+        """
         return await self._wait(id, limit("timeout", timeout))
 
     async def _wait(self, id: str, timeout: float, elapsed: float = 0) -> Task:
@@ -173,6 +177,9 @@ class Tasks(Submissions):
 
         Ends when the task has completed, and raises `TaskFailedError` if it ends in another way.
         The chunks of the last attempt add up to the result, also for a reader that comes late.
+
+        The leader keeps only the last 1 MiB of a running task's output. A reader that starts or
+        falls further behind gets nothing more until the task completes or starts over.
         """
 
         def parse(name: str, _: str, data: Any) -> tuple[bytes, int, int] | Task | None:
@@ -244,6 +251,8 @@ class Tasks(Submissions):
         `waiting=True` selects the tasks that wait for a signal, child, sleep or dependency, whose
         `state` is `queued`. `waiting=False` leaves them out. `key` finds the task that was submitted
         with this idempotency key. `paused` selects the runs that have paused after a failure.
+
+        A node of an earlier release refuses `waiting` as `invalid`.
         """
         if limit is not None and (not isinstance(limit, int) or limit < 0):
             raise invalid("limit", "an integer of at least 0", limit)

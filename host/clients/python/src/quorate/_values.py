@@ -177,6 +177,8 @@ class RunInfo:
 
     `pauses` tells whether its handler pauses on failure. `paused` is the time since which it is
     paused, if it is; the task's `state` is then `retrying`, and its `error` says why.
+
+    `stored_outside_steps` counts the stored events that no step emitted.
     """
 
     version: str | None
@@ -210,7 +212,10 @@ class RunInfo:
 
 @dataclass(frozen=True)
 class Task:
-    """A task's state. `record` is the API's whole JSON record."""
+    """A task's state. `record` is the API's whole JSON record.
+
+    The submitted fields are in `record["spec"]`.
+    """
 
     id: str
     state: str

@@ -69,6 +69,11 @@ class Worker:
         The balancer sees the worker's `labels`, its `weight`, which is 1 by default, and the named
         numbers that `metrics` returns. That function is called about once a second: on the event
         loop if it is `async`, and otherwise on a thread. While it fails, nothing is reported.
+
+        A worker has at most 32 labels and 16 metrics, and a weight from 0 to 1,000,000. `NaN` and
+        the infinities are reported as null. If `metrics` fails or a node refuses a report, the
+        worker logs each kind of failure once and keeps serving. Its last metrics become stale after
+        10 seconds.
         """
         if not isinstance(concurrency, int) or concurrency < 1:
             raise invalid("concurrency", "an integer of at least 1", concurrency)
@@ -247,6 +252,8 @@ class Worker:
 
         The worker reports these values about once a second until the next call. A handler that
         runs with `process` cannot set them, because it has only a copy of the worker.
+
+        Use it only in a worker that has no `metrics` function.
         """
         self._metrics.set(metrics)
 

@@ -85,7 +85,10 @@ export interface TaskJob extends WorkflowJob {
   /** Also takes a duration as the command line spells it, such as `"1h30m"`. */
   sleep(name: string, ms: number | string): Promise<void>;
 
-  /** These three take any mix of what `spawn`, `step`, `waitForSignal` and `sleep` return. */
+  /**
+   * `all`, `allSettled` and `first` take any mix of what `spawn`, `step`, `waitForSignal` and
+   * `sleep` return.
+   */
   all(children: Iterable<Child>): Promise<ChildResult[]>;
   all<T extends readonly PromiseLike<unknown>[] | []>(
     awaited: T,

@@ -51,6 +51,10 @@ class SessionState:
 
     Await `get`, `keys` and `save` in an `async` handler; in any other handler they block. A step may
     read the state, but may not change it.
+
+    Start a thread that changes the state with `asyncio.to_thread` or
+    `contextvars.copy_context().run`. On a thread without the handler's context, `set`, `append` and
+    `delete` raise `PermanentError`.
     """
 
     def __init__(self, _run: "Run", _stored: "StoredState") -> None:
