@@ -407,16 +407,3 @@ async fn no_route_takes_an_array_for_an_object_or_names_a_rust_type() {
         }
     }
 }
-
-#[tokio::test]
-async fn manual_lists_every_route() {
-    let manual = include_str!("../../../../docs/reference/api-routes.md");
-    for route in routes(&Server::open().await).await {
-        let path = format!(" {}`", route.path);
-        let lists = |row: &str| {
-            let cell = row.split('|').nth(1).unwrap_or_default();
-            cell.contains(&path) && cell.contains(&format!("`{}", route.method))
-        };
-        assert!(manual.lines().any(lists), "api-routes.md lacks {}", route.name());
-    }
-}

@@ -1,5 +1,8 @@
 //! The node's TOML config file: its identity, the cluster's members and the hosted agents. An
 //! unknown key is an error that suggests the closest known key.
+//!
+//! `docs/site/references` builds the manual's list of keys from the comments of the tables. Fields
+//! that end in `_ms` or `_bytes` have that unit, whatever the unit of their key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -79,40 +82,43 @@ pub enum ConfigError {
 /// A parsed config file.
 #[derive(Clone, Debug, Deserialize)]
 pub struct NodeConfig {
-    /// The cluster.
+    /// These keys must be the same on every server. A worker uses only `id` and `shards`, which
+    /// cannot change after the first start.
     pub cluster: ClusterSection,
-    /// This node.
+    /// The identity, addresses and storage of this node.
     pub node: NodeSection,
-    /// Every member, this node included.
+    /// One table per server, and one for this node. Ids and addresses must be unique. See
+    /// [Initial members](docs/reference/configuration.md#initial-members).
     #[serde(rename = "member")]
     pub members: Vec<MemberSection>,
-    /// The HTTP API.
+    /// The [HTTP API](docs/reference/api.md) of this node.
     pub api: ApiSection,
-    /// The OpenID issuers whose tokens the API accepts.
+    /// The [OpenID issuers](docs/operate/security.md#openid-connect) whose JWTs the API accepts.
     #[serde(default)]
     pub oidc: Option<OidcSection>,
-    /// Further ways to find the members.
+    /// Discovery finds the addresses of members. It never makes a node a member.
     #[serde(default)]
     pub discovery: DiscoverySection,
-    /// The spreading and the limits of gossip keys.
+    /// These keys govern [gossip keys](docs/guides/gossip.md), not failure detection.
     #[serde(default)]
     pub gossip: GossipSection,
-    /// Raft timing.
+    /// The timing of heartbeats and elections.
     #[serde(default)]
     pub raft: RaftSection,
-    /// The council that this node belongs to or follows.
+    /// Without this table, the node takes no part in the [BFT council](docs/guides/council.md).
     #[serde(default)]
     pub council: Option<CouncilSection>,
-    /// Plugin trust and resource limits.
+    /// The trust in plugins, and the resources of all agents on this node.
     #[serde(default)]
     pub plugins: PluginsSection,
-    /// The export of traces.
+    /// The export of traces. OpenTelemetry's variables set the
+    /// [other options](docs/operate/observability.md#exporter-settings).
     #[serde(default)]
     pub telemetry: TelemetrySection,
-    /// Agents hosted here.
+    /// One table per [agent that this node hosts](docs/guides/writing-agents.md).
     #[serde(default, rename = "agent")]
     pub agents: Vec<AgentSection>,
-    /// Groups of agents that are restarted together.
+    /// One table per group of agents that are restarted together.
     #[serde(default, rename = "supervisor")]
     pub supervisors: Vec<SupervisorSection>,
 }
@@ -120,44 +126,48 @@ pub struct NodeConfig {
 /// `[cluster]`
 #[derive(Clone, Debug, Deserialize)]
 pub struct ClusterSection {
-    /// The cluster id. A data directory of another cluster is rejected.
+    /// The cluster's name. A node rejects peers and data directories of another cluster.
     pub id: String,
-    /// The number of shards for tasks and keys, 1 to 64. It is the same on every node and fixed at
-    /// bootstrap. With one shard, a single Raft group holds everything.
+    /// The number of [shards](docs/operate/members.md#shards) for tasks and keys, 1 to 64. With one
+    /// shard, a single Raft group holds everything.
     #[serde(default = "one_shard")]
     pub shards: u16,
-    /// The number of voters up to which members that have caught up are promoted. None by default.
+    /// Members that have caught up become voters, in odd numbers up to this one: 1, 3, 5 or 7.
     pub voters: Option<u8>,
-    /// The secret from which the cluster's CA and the default admin token derive.
+    /// A secret file with the [cluster secret](docs/reference/configuration.md#the-cluster-secret),
+    /// of at least 32 characters.
     pub secret_file: Option<PathBuf>,
-    /// The time after which a worker node that is down is removed, milliseconds. 0 means never.
+    /// The time after which a [worker node](docs/operate/workers.md) that is down is removed. It is
+    /// at least 1 second, or `0` for never.
     #[serde(
         default = "worker::remove_after_default",
         rename = "remove_worker_after_s",
         deserialize_with = "values::seconds_as_millis"
     )]
     pub remove_worker_after_ms: u64,
-    /// The number of unfinished tasks that each shard accepts.
+    /// The number of unfinished tasks that each shard [accepts](docs/operate/capacity.md), from 1.
     #[serde(default = "tasks::open_default")]
     pub open_tasks_max: u64,
-    /// The size of those tasks' inline inputs, bytes.
+    /// The total size of those tasks' inline inputs and journals, at least 1 MiB.
     #[serde(
         default = "tasks::open_bytes_default",
         rename = "open_tasks_mib",
         deserialize_with = "tasks::mib_as_bytes"
     )]
     pub open_tasks_bytes: u64,
-    /// The memory of a shard's completed tasks above which the oldest move to disk, bytes.
+    /// The memory of a shard's completed tasks above which the oldest
+    /// [move to disk](docs/operate/retention.md), 1 KiB to 128 MiB.
     #[serde(
         default = "tasks::completed_bytes_default",
         rename = "completed_tasks_mib",
         deserialize_with = "tasks::mib_as_bytes"
     )]
     pub completed_tasks_bytes: u64,
-    /// The number of tasks that each shard keeps on disk.
+    /// The number of tasks that each shard keeps on disk, from 1.
     #[serde(default = "tasks::archived_default")]
     pub archived_tasks_max: u64,
-    /// The memory of a shard's session state and events above which idle sessions move to disk, bytes.
+    /// The memory of a shard's session state and events above which idle sessions
+    /// [move to disk](docs/operate/retention.md#sessions-on-disk), 1 KiB to 128 MiB.
     #[serde(
         default = "tasks::sessions_bytes_default",
         rename = "sessions_mib",
@@ -169,30 +179,35 @@ pub struct ClusterSection {
 /// `[node]`
 #[derive(Clone, Debug, Deserialize)]
 pub struct NodeSection {
-    /// The node id, which is never reused.
+    /// This node's id, which must match a `[[member]]`. Ids are never reused.
     pub id: u64,
-    /// The directory for all durable state.
+    /// The directory for the log, snapshots and blobs, created on the first start. It may be a
+    /// mount point.
     pub data_dir: PathBuf,
-    /// The node's ed25519 seed: 64 hexadecimal digits in a file of mode 0600.
+    /// The node's Ed25519 key: 64 hexadecimal digits in a secret file. `quorate node key FILE`
+    /// creates it.
     pub key_file: PathBuf,
-    /// The listen address for peers.
+    /// The address on which the node accepts connections from peers.
     #[serde(deserialize_with = "values::listen_address")]
     pub listen: SocketAddr,
-    /// The address at which peers reach this node. It replaces the node's own `[[member]]` address,
-    /// also in the cluster's member list.
+    /// The address at which peers reach this node. The port defaults to that of `listen`. The node
+    /// corrects the cluster's member list if it differs. Default: the node's `[[member]]` address.
     #[serde(default, deserialize_with = "values::advertise")]
     pub advertise: Option<Address>,
-    /// Whether the node joins an existing cluster, before or after being added to it. The listed
-    /// members are then only peers to contact, not the voters of a new cluster.
+    /// Whether the node joins a running cluster instead of bootstrapping one, before or after being
+    /// added to it. The file must then list at least one other member to contact.
     #[serde(default, alias = "joins")]
     pub join: bool,
-    /// Whether the node is a server or a worker. A worker always joins.
+    /// A [worker](docs/operate/workers.md) stores no shards and never votes. It always joins, and
+    /// cannot have a `[council]`.
     #[serde(default)]
     pub role: NodeRole,
-    /// The labels by which deployments select the node.
+    /// The [labels](docs/operate/workers.md#labels) by which deployments select this node. A
+    /// variable gives them as `KEY=VALUE,KEY=VALUE`.
     #[serde(default, deserialize_with = "values::labels")]
     pub labels: Labels,
-    /// The time that running calls and tasks get to finish after a stop signal, milliseconds.
+    /// The time that running calls and tasks get to finish when the node
+    /// [stops](docs/operate/members.md#restarting-a-node). `0` skips the drain.
     #[serde(
         default = "drain_timeout_default",
         rename = "drain_timeout_s",
@@ -209,13 +224,13 @@ const fn drain_timeout_default() -> u64 {
 /// `[[member]]`
 #[derive(Clone, Debug, Deserialize)]
 pub struct MemberSection {
-    /// The member's node id.
+    /// The member's node id, from 1.
     pub id: u64,
-    /// The member's name.
+    /// A display name.
     pub name: String,
-    /// The member's libp2p peer id.
+    /// The member's libp2p peer id, as printed by `quorate node key FILE`.
     pub peer: String,
-    /// The member's peer address.
+    /// The address at which other nodes reach the member.
     #[serde(deserialize_with = "values::address")]
     pub address: Address,
 }
@@ -224,7 +239,8 @@ pub struct MemberSection {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct DiscoverySection {
-    /// Addresses at which members may be found. Every record of a name is tried.
+    /// Further addresses at which members are looked for. Every record of a name is tried. The port
+    /// defaults to that of `node.listen`.
     #[serde(deserialize_with = "values::seeds")]
     pub seeds: Vec<Address>,
     /// Whether to announce this node, and look for members, on the local network.
@@ -235,26 +251,31 @@ pub struct DiscoverySection {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default)]
 pub struct PluginsSection {
-    /// The hosts that deployed agents may send HTTP requests to. None by default.
+    /// The hosts to which [deployed agents](docs/guides/agents.md) may send HTTP requests, written
+    /// as under `[[agent]]`. The node refuses a deployment that names another host.
     #[serde(deserialize_with = "values::list")]
     pub http: Vec<String>,
-    /// The URL of a forward proxy for the HTTP requests of all agents.
+    /// A forward proxy for all agents' HTTP requests, as `http://[USER:PASSWORD@]HOST:PORT`. HTTPS
+    /// is tunnelled, and the allowlists still apply. Variables such as `HTTPS_PROXY` are ignored.
     pub http_proxy: Option<String>,
-    /// The domains, addresses and networks that agents reach without the proxy.
+    /// The domains (with subdomains), addresses and networks that agents reach without the proxy.
     #[serde(deserialize_with = "values::list")]
     pub no_proxy: Vec<String>,
-    /// Whether plugins without a trusted signature are accepted. Meant for development.
+    /// Whether to run [unsigned plugins](docs/guides/signing.md), and allow downgrades. This is
+    /// meant for development. Use the same value on every node.
     pub unsigned: bool,
     /// Whether to keep routing decisions ten minutes for `quorate policy explain` and `replay`.
     pub record: bool,
-    /// The directory for compiled code, which nodes may share. By default in the data directory.
+    /// The directory for compiled plugins, with mode 0700. Nodes that run as one user on one
+    /// machine may share it, and then compile each plugin once, as those of `quorate dev` do.
+    /// Default: `compiled` in the data directory.
     pub cache_dir: Option<PathBuf>,
-    /// The number of agent threads; 0 means one per processor.
+    /// The number of threads that run agents. `0` means one per processor.
     pub threads: usize,
-    /// The memory limit of all agents together.
+    /// The memory limit of all agents on the node together, at least 256 MiB.
     #[serde(rename = "memory_mib", deserialize_with = "values::mib_as_bytes")]
     pub memory_bytes: usize,
-    /// The disk space of all agents' mounts and temporary files together.
+    /// The disk space for all agents' [mounts and written files](docs/guides/programs.md) together.
     #[serde(rename = "files_mib", deserialize_with = "values::mib_as_bytes")]
     pub files_bytes: usize,
 }
@@ -285,15 +306,17 @@ impl PluginsSection {
 /// `[council]`
 #[derive(Clone, Debug, Deserialize)]
 pub struct CouncilSection {
-    /// The directory with the shared `genesis.toml` and this node's `key`. It is separate from the
-    /// data directory, because the record of what the key has signed must stay with the key.
+    /// The directory with the shared `genesis.toml` and this node's council `key`. Keep it outside
+    /// `data_dir`, and never restore it from a backup, because the record of what the key has
+    /// signed must stay with the key.
     pub dir: PathBuf,
 }
 
 /// `[raft]`
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct RaftSection {
-    /// `default`, `lan` or `wan`.
+    /// The [timing profile](docs/reference/configuration.md#timing-profiles), the same on all
+    /// nodes.
     #[serde(default)]
     pub profile: ProfileName,
 }

@@ -21,42 +21,54 @@ use super::{NodeConfig, values};
 pub struct AgentSection {
     /// The agent's name, unique in the cluster.
     pub name: String,
-    /// A built-in agent's name, the path of a component, or `NAME@VERSION` in the plugin registry.
+    /// A built-in agent (`dev-echo`, `code-indexer`, `code-searcher`), the `NAME@VERSION` of a
+    /// [stored plugin](docs/guides/agents.md), or the path of a component. A relative path is
+    /// looked up in the node's working directory, and then in the directory of the config file.
     pub plugin: String,
-    /// The number of calls and tasks that the agent runs concurrently.
+    /// The number of calls and tasks that the agent handles at once, each in its own instance. It
+    /// is at least 1.
     #[serde(default = "one")]
     pub slots: u32,
-    /// The agent's share of work under weighted policies. With 0 it is used only as a last resort.
+    /// The agent's share of the work under policies that use weights, 0 to 1,000,000. With `0`,
+    /// such a policy picks the agent only if no other has a weight.
     #[serde(default = "one")]
     pub weight: u32,
-    /// The agent's namespace.
+    /// The namespace whose calls and tasks the agent serves.
     #[serde(default = "default_namespace")]
     pub namespace: String,
-    /// Overrides the capabilities that the component declares.
+    /// Replaces the component's own list of capabilities. Default: the component's.
     #[serde(default)]
     pub capabilities: Option<CapabilitySet>,
-    /// The `quorate:host` interfaces that the agent may import; all of them by default.
+    /// The [host interfaces](docs/guides/writing-agents.md#host-interfaces) that the component may
+    /// import: `log`, `clock`, `random`, `blobs`, `keys`, `calls`, `output`, `http`, `swarms`,
+    /// `registry`, `gossip`, `tasks`, `locks`, `membership`, `messages`, `council`, `journal`,
+    /// `files`, `api`. Default: all.
     #[serde(default)]
     pub grants: Option<Vec<String>>,
-    /// The hosts that the agent may send HTTP requests to. `*.example.org` matches all subdomains.
+    /// The hosts to which the agent may send HTTP requests, written as in a URL, with the port if
+    /// the URL has one. `*.example.org` matches every subdomain. `https://example.org` allows only
+    /// HTTPS, for which the machine needs CA certificates.
     #[serde(default)]
     pub http: Vec<String>,
     /// Whether every call and task gets a new instance, so that no memory carries over.
     #[serde(default)]
     pub fresh: bool,
-    /// The name of the agent, on any node, whose place this agent takes when that one is down.
+    /// The name of an agent in the same namespace, on any node. This agent gets no work until it is
+    /// [promoted](docs/guides/failure-handling.md) in that agent's place. A cycle is an error.
     #[serde(default)]
     pub standby_for: Option<String>,
-    /// The swarms that the agent joins.
+    /// The [swarms](docs/guides/swarms.md) that the agent joins.
     #[serde(default)]
     pub swarms: BTreeSet<String>,
-    /// The agent's environment variables.
+    /// The agent's environment variables, such as `{ MODEL = "small" }`.
     #[serde(default)]
     pub env: BTreeMap<String, String>,
-    /// The agent's labels, which policies see.
+    /// The agent's labels, which balancing policies see, such as `{ tier = "cheap" }`. See their
+    /// [limits](docs/reference/limits.md#policy-inputs).
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// Whether the agent takes the requests to `/v1/http/CAPABILITY`. Needs a `wasi:http` handler.
+    /// Whether the agent also takes the [requests](docs/guides/programs.md) to
+    /// `/v1/http/CAPABILITY`. The component must be a `wasi:http` handler.
     #[serde(default)]
     pub passthrough: bool,
 }
@@ -91,17 +103,21 @@ impl AgentSection {
 }
 
 /// `[[supervisor]]`
+///
+/// An agent belongs to at most one group. An agent in no group is
+/// [supervised](docs/guides/writing-agents.md) alone, with the defaults.
 #[derive(Clone, Debug, Deserialize)]
 pub struct SupervisorSection {
-    /// The names of the supervised agents, in start order.
+    /// The names of agents in this file, in the order in which they start.
     pub agents: Vec<String>,
-    /// The agents to restart after a crash.
+    /// Which agents restart: the one that crashed, the whole group, or that agent and those listed
+    /// after it.
     #[serde(default)]
     pub restart: RestartName,
     /// The number of consecutive crashes that triggers a restart.
     #[serde(default = "crashes")]
     pub crashes: u32,
-    /// The window in which those crashes must occur, in milliseconds.
+    /// The window in which those crashes must occur. Default: `"10s"`.
     #[serde(rename = "within_s", default = "within_ms")]
     #[serde(deserialize_with = "values::seconds_as_millis")]
     pub within_ms: u64,

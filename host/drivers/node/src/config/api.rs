@@ -16,30 +16,41 @@ pub struct ApiSection {
     /// The listen address of the HTTP API.
     #[serde(deserialize_with = "values::listen_address")]
     pub listen: SocketAddr,
-    /// The URL that clients should use, if it is not the node's own host and port.
+    /// The URL that the member list gives to clients. Default: the node's host and the port of
+    /// `listen`.
     #[serde(default, deserialize_with = "values::url")]
     pub advertise: Option<String>,
-    /// The admin token, in a private file. By default it derives from the cluster secret.
+    /// A secret file that holds the admin token, on one line and at least 16 characters long. Use
+    /// the same token on every node. The key is required without `cluster.secret_file` or
+    /// `credentials_file`. Default: a token derived from the cluster secret.
     pub token_file: Option<PathBuf>,
-    /// The file in which a worker keeps the credentials that the servers issue to it.
+    /// On a worker, the file in which it keeps the
+    /// [credentials that the servers issue](docs/operate/security.md#worker-nodes). The node writes
+    /// it.
     pub credentials_file: Option<PathBuf>,
-    /// Whether to serve TLS. By default, with a certificate file or off loopback.
+    /// Whether the API serves TLS. Set it to `false` to serve plain HTTP behind a proxy.
+    /// Default: `true` off loopback or with `tls_cert`.
     pub tls: Option<bool>,
-    /// The operator's certificate chain, in PEM.
+    /// A PEM [certificate chain](docs/reference/configuration.md#certificates), used instead of one
+    /// from the cluster's CA.
     pub tls_cert: Option<PathBuf>,
     /// The key of that certificate, in PEM.
     pub tls_key: Option<PathBuf>,
-    /// Further names that requests may use, and that the node's certificate is for.
+    /// Further names that requests may use in `Host`, and that the node's certificate covers.
+    /// `*.example.org` and `*` are patterns. The node's own names and `localhost` are always
+    /// allowed.
     #[serde(default, deserialize_with = "values::hosts")]
     pub allowed_hosts: Vec<String>,
-    /// The origins of the pages that may use tickets.
+    /// The origins whose pages may use [tickets](docs/guides/events.md), such as
+    /// `https://app.example.org`, or `*` for all.
     #[serde(default, deserialize_with = "values::origins")]
     pub allowed_origins: Vec<String>,
-    /// The limit on client connections of all kinds. The limit on open files may lower it.
+    /// The limit on client [connections](docs/reference/configuration.md#connections) of all kinds.
+    /// The limit on open files may lower it. Default: `watches_max` + `sessions_max` + 8,192.
     pub connections_max: Option<NonZeroUsize>,
-    /// The limit on HTTP watches and event streams.
+    /// The limit on HTTP watches and event streams. Default: `10000`.
     pub watches_max: Option<NonZeroUsize>,
-    /// The limit on native streams.
+    /// The limit on native streams (`StreamSession`). Default: `1024`.
     pub sessions_max: Option<NonZeroUsize>,
 }
 

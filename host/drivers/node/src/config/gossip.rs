@@ -12,16 +12,18 @@ use super::values;
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(default)]
 pub struct GossipSection {
-    /// The number of peers to which this node sends or relays each write.
+    /// The number of peers to which this node sends or relays each write, 1 to 256. Default: `8`.
     pub fanout: usize,
-    /// The number of hops that this node's writes travel.
+    /// The number of hops that this node's writes travel, 1 to 255. Anti-entropy serves the nodes
+    /// beyond them. Default: `3`.
     pub ttl: u8,
-    /// The time between two rounds of anti-entropy, milliseconds.
+    /// The time between two rounds of anti-entropy, 10 ms to 60 s. Default: `"200ms"`.
     #[serde(deserialize_with = "parse::de::millis")]
     pub interval_ms: u64,
-    /// The number of keys at which this node rejects new ones.
+    /// The number of keys at which this node rejects new ones. Default: `250000`.
     pub max_keys: usize,
-    /// The memory at which this node rejects writes.
+    /// The memory at which this node rejects writes, at least 1 MiB. Writes from other nodes may
+    /// take three times as much. Use the same value on every node. Default: `"128MiB"`.
     #[serde(rename = "memory_mib", deserialize_with = "values::mib_as_bytes")]
     pub memory_bytes: usize,
 }

@@ -19,22 +19,39 @@ const NAME_BYTES_MAX: usize = 32;
 /// `[oidc]`, and each `[[oidc.additional]]`
 #[derive(Clone, Debug, Deserialize)]
 pub struct OidcSection {
+    /// The issuer's URL, exactly as in its tokens' `iss`. It must use HTTPS, except on loopback or
+    /// with `jwks_file`.
     #[serde(deserialize_with = "text")]
     issuer: String,
+    /// The value that the audience's claim must have or contain.
     #[serde(deserialize_with = "text")]
     audience: String,
+    /// The claim that has the audience.
     #[serde(default = "audience_claim_default", deserialize_with = "text")]
     audience_claim: String,
+    /// The claim that the rules match. Give a nested claim as a JSON pointer, such as
+    /// `/realm_access/roles`.
     #[serde(default = "claim_default", deserialize_with = "text")]
     claim: String,
+    /// The claim that names the holder.
     #[serde(default = "name_claim_default", deserialize_with = "text")]
     name_claim: String,
+    /// Each rule has a `value` of the claim, a `role`, and `namespaces`, by default all. `match` is
+    /// `exact` (the default), `word` or `glob`. `QUORATE_OIDC_RULES` takes the list in TOML.
     #[serde(deserialize_with = "tables")]
     pub(super) rules: Vec<Rule>,
+    /// Up to 32 letters, digits, `-` or `_`. Holders are then named `oidc-NAME:HOLDER`. Different
+    /// issuers need different names.
     name: Option<String>,
+    /// The PEM certificates to trust for the issuer. Default: the system's roots.
     ca_file: Option<PathBuf>,
+    /// A bearer token, which the node sends to the issuer and to the `jwks_uri` that the issuer
+    /// names.
     token_file: Option<PathBuf>,
+    /// The issuer's JWK set. The node then never contacts the issuer.
     jwks_file: Option<PathBuf>,
+    /// Further issuers or audiences, each with the keys above. `QUORATE_OIDC_ADDITIONAL` takes the
+    /// list in TOML.
     #[serde(default, deserialize_with = "tables")]
     additional: Vec<Self>,
 }

@@ -8,10 +8,14 @@ use serde::{Deserialize, Deserializer};
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default)]
 pub struct TelemetrySection {
-    /// The OTLP/HTTP collector to which spans are exported. None by default.
+    /// The OTLP/HTTP collector to which the node exports
+    /// [traces](docs/operate/observability.md#traces). The node appends `/v1/traces` if it is
+    /// missing. Default: `OTEL_EXPORTER_OTLP_ENDPOINT`, or none.
     #[serde(deserialize_with = "endpoint")]
     pub otlp_endpoint: Option<Endpoint>,
-    /// The share of traces that are exported, from 0 to 1.
+    /// The share of traces that are [sampled](docs/operate/observability.md#sampling), from 0 to 1.
+    /// If `OTEL_TRACES_SAMPLER` gives a lower share, that applies. Use the same value on every
+    /// node.
     #[serde(deserialize_with = "ratio")]
     pub sample_ratio: f64,
 }

@@ -1,0 +1,1 @@
+"""Generates the references of the HTTP API, the config file and the metrics."""
