@@ -19,7 +19,7 @@ SEPARATOR = "== end of block"
 
 
 def blocks(page: str, language: str) -> list[str]:
-    return re.findall(rf"```{language}\n(.*?)```", page, re.DOTALL)
+    return re.findall(rf'```{language}(?: title="[^"]+")?\n(.*?)```', page, re.DOTALL)
 
 
 def servers(output: str) -> list[str]:
@@ -86,3 +86,15 @@ class QuotedCode(unittest.TestCase):
     def test_readme_quotes_a_tested_policy(self) -> None:
         readme = (ROOT / "README.md").read_text()
         self.check(readme, "rust", "plugins/examples/cheapest/rust/src/lib.rs")
+
+    def test_policy_guides_quote_tested_policies(self) -> None:
+        folders = [ROOT / "plugins" / name for name in ("examples", "templates", "zone")]
+        files = [file for folder in folders for file in folder.rglob("*")]
+        sources = [file.read_text() for file in files if file.suffix in {".rs", ".js"}]
+
+        for name in ("model-routing", "writing-policies"):
+            page = (ROOT / f"docs/guides/{name}.md").read_text()
+            for block in blocks(page, "rust") + blocks(page, "js"):
+                # No example project has this policy.
+                if '"sticky"' not in block:
+                    self.assertTrue(any(block in source for source in sources), f"{name}: {block}")
