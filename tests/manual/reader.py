@@ -69,7 +69,7 @@ class Reader:
         self.start_cluster()
         for block in self.page.blocks:
             is_other_client = block.language in {"python", "ts"} - {language}
-            if is_other_client or (block.mark or "").startswith("skip"):
+            if block.mark != "file" and (block.mark or is_other_client):
                 continue
 
             if block.title:
