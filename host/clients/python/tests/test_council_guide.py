@@ -1,4 +1,7 @@
-"""Runs the vote in the council's guide, on a cluster of its own that has a council."""
+"""Runs the commands of the council's guide that read the files of `quorate dev --data`.
+
+tests/manual runs the rest of the page.
+"""
 
 import json
 import os
@@ -16,8 +19,9 @@ from waiting import WAIT, until
 GUIDE = Path(__file__).resolve().parents[4] / "docs/guides/council.md"
 
 
-def blocks(text: str) -> list[str]:
-    return re.findall(r"```\w+\n(.*?)```", text, re.DOTALL)
+def own_blocks() -> list[str]:
+    pattern = rf"<!-- test: skip {Path(__file__).name} runs it -->\n```sh\n(.*?)```"
+    return re.findall(pattern, GUIDE.read_text(), re.DOTALL)
 
 
 def kill_group(leader: int) -> None:
@@ -55,25 +59,16 @@ class CouncilGuide(unittest.TestCase):
         nodes = json.loads(shown.stdout)["nodes"] if shown.returncode == 0 else []
         return bool(nodes) and all(node["feature_level"] == node["knows_level"] for node in nodes)
 
-    def test_vote_is_certified_and_cannot_be_replaced(self) -> None:
-        guide = GUIDE.read_text()
-        section = guide.split("## Certifying a swarm's vote")[1].split("\n## ")[0]
-        reviewer, start_reviewers, vote = blocks(section)
-        [outcome] = re.findall(r"certifies `(.*?)`", section)
-        Path(self.home, "reviewer.py").write_text(reviewer)
+    def test_certificates_members_and_pins(self) -> None:
+        start_cluster, *commands = own_blocks()
+        self.assertTrue(commands)
 
-        dev = self.start(f"exec {blocks(guide)[0].strip()} --output json")
+        dev = self.start(f"exec {start_cluster.strip()} --output json")
         self.addCleanup(dev.wait, WAIT)
         self.addCleanup(dev.terminate)
         self.assertIn("urls", dev.stdout.readline())
         until(self.is_feature_level_raised)
-        self.start(f"{start_reviewers}wait")
-        members = "quorate swarm members reviewers"
-        until(lambda: {"ada", "ben", "cy"} <= set(self.shell(members).stdout.split()))
 
-        decided = self.shell(vote)
-        self.assertEqual(decided.returncode, 0, decided.stderr)
-        self.assertIn(outcome, self.shell("quorate bft ls --topic purchase").stdout)
-
-        replaced = self.shell(vote.replace("reviewers 1200", "reviewers 1800"))
-        self.assertEqual(replaced.returncode, 4, replaced.stderr)
+        certificate = "quorate decide budget 1200\nquorate bft get 1 --out 1.cert --chain chain\n"
+        ended = self.shell(certificate + "".join(commands))
+        self.assertEqual(ended.returncode, 0, ended.stderr)
