@@ -52,7 +52,7 @@ fn curl_worker_of_the_manual_answers_a_call_made_at_another_node() {
     assert_eq!(run(calls, "External workers", r#"test "$URL" != "$OTHER""#), "hello world");
     let receipts = run(include_str!("../../../docs/reference/worker-protocol.md"), "Exchange", "");
     assert_eq!(receipts.trim(), r#"[{"accepted":true},{"accepted":true}]"#);
-    let streamed = run(include_str!("../../../docs/guides/tasks.md"), "An example", "");
+    let streamed = run(include_str!("../../../docs/guides/tasks.md"), "Reporting with curl", "");
     assert_eq!(streamed, "50 % page 1 of 2\npage 1\npage 2\n");
     dev.signal("INT");
     assert!(dev.end().success());
