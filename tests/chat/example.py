@@ -101,13 +101,7 @@ class DevExample(Example):
     """The example on one node of `quorate dev`, which can skip time."""
 
     def start_cluster(self, home: Path, stack: ExitStack, origin: str) -> dict[str, str]:
-        # `LocalCluster` keeps the test's QUORATE_ variables from `quorate dev`.
-        binary = shlex.quote(os.environ["QUORATE_BIN"])
-        wrapper = home / "quorate"
-        wrapper.write_text(f'#!/bin/sh\nQUORATE_API_ALLOWED_ORIGINS={origin} exec {binary} "$@"\n')
-        wrapper.chmod(0o755)
-
-        self.cluster = stack.enter_context(LocalCluster(wrapper))
+        self.cluster = stack.enter_context(cluster_for(origin, home))
         self._client = self.cluster.client()
         return os.environ | {"QUORATE_URL": self.cluster.url, "QUORATE_TOKEN": self.cluster.token}
 
@@ -117,6 +111,16 @@ class DevExample(Example):
 
     def session(self, page: Page) -> Session:
         return self._client.session("chat", page.url.partition("#")[2])
+
+
+def cluster_for(origin: str, home: Path) -> LocalCluster:
+    """Returns a cluster that allows pages of this origin."""
+    # `LocalCluster` keeps the test's QUORATE_ variables from `quorate dev`.
+    binary = shlex.quote(os.environ["QUORATE_BIN"])
+    wrapper = home / "quorate-for-pages"
+    wrapper.write_text(f'#!/bin/sh\nQUORATE_API_ALLOWED_ORIGINS={origin} exec {binary} "$@"\n')
+    wrapper.chmod(0o755)
+    return LocalCluster(wrapper)
 
 
 def screenshot(page, name):

@@ -39,7 +39,7 @@ class GatedModel(ThreadingHTTPServer):
         self.requests[stage] += 1
 
         if stage == "confirm":
-            yield from _tokens(CONFIRMATION.format(number=roles.count("user")))
+            yield from tokens(CONFIRMATION.format(number=roles.count("user")))
             yield {"delta": {}, "finish_reason": "stop"}
             return
 
@@ -52,9 +52,9 @@ class GatedModel(ThreadingHTTPServer):
             return
 
         first, second = ANSWERS[stage]
-        yield from _tokens(first)
+        yield from tokens(first)
         self.gates[stage].wait()
-        yield from _tokens(second.format(number=roles.count("user")))
+        yield from tokens(second.format(number=roles.count("user")))
         yield {"delta": {}, "finish_reason": "stop"}
 
 
@@ -81,7 +81,7 @@ def _has_all_returns(messages: list[Any]) -> bool:
     return not open_calls
 
 
-def _tokens(text: str) -> Iterator[dict[str, object]]:
+def tokens(text: str) -> Iterator[dict[str, object]]:
     for start in range(0, len(text), 4):
         yield {"delta": {"content": text[start : start + 4]}}
 
