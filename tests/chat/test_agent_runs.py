@@ -458,15 +458,19 @@ def test_the_agent_also_runs_without_a_job():
 
 
 def test_the_guide(cluster):
-    worker, client, interrupt = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    blocks = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    client = "".join(block for block in blocks if "client." in block)
+    handlers = "".join(block for block in blocks if "client." not in block)
+    worker = handlers.replace("worker.run()", "") + "worker.run()"
+
     env = os.environ | {"QUORATE_URL": cluster.url, "QUORATE_TOKEN": cluster.token}
     with subprocess.Popen([sys.executable, "-c", worker], env=env) as process:
         try:
-            command = [sys.executable, "-c", client + interrupt]
-            output = subprocess.check_output(command, env=env, timeout=WAIT)
+            command = [sys.executable, "-c", client]
+            output = subprocess.check_output(command, env=env, timeout=WAIT, text=True)
         finally:
             process.kill()
-    assert json.loads(output) == {"refund": "refunded"}
+    assert output.replace("\n", "") == "".join(re.findall("# prints (.*)", client))
 
 
 class TestSurface(unittest.TestCase):

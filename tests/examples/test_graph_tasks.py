@@ -443,11 +443,13 @@ class GraphTasks(unittest.TestCase):
             self.client.call("graph", "needs a task")
 
     def test_programs_of_the_guide_run(self) -> None:
-        graph, alone, worker, client = code_blocks("guides/langgraph.md", "python")
-        self.spawn(graph + worker)
-        for program in [graph + alone, client]:
-            output, _ = self.spawn(program).communicate(timeout=TIMEOUT)
-            expected = [
-                line.split("# prints ")[1] for line in program.splitlines() if "# prints " in line
-            ]
-            self.assertEqual(output.splitlines(), expected)
+        graph, *blocks = code_blocks("guides/langgraph.md", "python")
+        handlers = "".join(block for block in blocks if "@worker." in block)
+        self.spawn(graph + handlers.replace("worker.run()", "") + "worker.run()")
+
+        client = "".join(block for block in blocks if "@worker." not in block)
+        output, _ = self.spawn(graph + client).communicate(timeout=TIMEOUT)
+        expected = [
+            line.split("# prints ")[1] for line in client.splitlines() if "# prints " in line
+        ]
+        self.assertEqual(output.splitlines(), expected)
