@@ -8,22 +8,21 @@ from pathlib import Path
 import pytest
 from customer import send
 from example import EXAMPLE, DevExample
-from manual import BLOCK
 from playwright.sync_api import Page, expect
 
 GUIDE = EXAMPLE.parents[1] / "guides/events.md"
+FILE = re.compile(r'^```\w+ title="([^"]+)"\n(.*?)^```', re.DOTALL | re.MULTILINE)
 
 
 class Guide(DevExample):
     def start_cluster(self, home: Path, stack: ExitStack, origin: str) -> dict[str, str]:
         env = super().start_cluster(home, stack, origin)
 
-        blocks = BLOCK.findall(GUIDE.read_text())
-        web, worker, page = (code for language, code in blocks if language in ("python", "html"))
-        web = re.sub(r"NODES = .*", f"NODES = [{self.cluster.url!r}]", web)
+        files = dict(FILE.findall(GUIDE.read_text()))
+        web = re.sub(r"NODES = .*", f"NODES = [{self.cluster.url!r}]", files["web.py"])
         (home / "web.py").write_text(web.replace('ttl="15m"', 'ttl="3s"'))
-        (home / "worker.py").write_text(worker)
-        (home / "index.html").write_text(page)
+        (home / "worker.py").write_text(files["worker.py"])
+        (home / "index.html").write_text(files["index.html"])
 
         self.folder = home
         return env

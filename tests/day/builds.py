@@ -25,7 +25,7 @@ def _excerpt(page: Path, pattern: str) -> str:
 def python_order() -> str:
     """Returns the worker of the workflows guide, up to its last line, which runs it."""
     page = ROOT / "docs/guides/workflows.md"
-    return _excerpt(page, r"^## An order$.*?^```python\n(.*?)^worker\.run\(\)")
+    return _excerpt(page, r"^## An order$.*?^```python[^\n]*\n(.*?)^worker\.run\(\)")
 
 
 def _typescript_source() -> str:
