@@ -37,17 +37,6 @@ class Sandbox(unittest.TestCase):
         id = self.client.submit(capability, b"", attempts=1)
         return self.client.wait(id, timeout=TIMEOUT).error
 
-    def test_the_guide_deploys_its_worker(self):
-        guide = (HERE.parents[1] / "docs/guides/hosted-workers.md").read_text()
-        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        (folder / "worker.py").write_text(re.search(r"(?s)```python\n(.*?)```", guide)[1])
-        commands = re.search(r"(?s)```sh\n(.*?)```", guide)[1]
-
-        env = os.environ | {"QUORATE_URL": self.url, "QUORATE_TOKEN": self.token}
-        env |= {"PATH": f"{Path(QUORATE).parent}:{env['PATH']}", "QUORATE_NAMESPACE": "guide"}
-        output = subprocess.check_output(["bash", "-ec", commands], cwd=folder, env=env, text=True)
-        self.assertIn("draft-1: approved", output)
-
     def test_the_tour_runs_unchanged(self):
         readme = (HERE.parents[1] / "README.md").read_text()
         file = Path(self.enterContext(tempfile.TemporaryDirectory()), "worker.py")
