@@ -8,6 +8,7 @@ pub(crate) mod blob;
 pub(crate) mod cluster;
 pub(crate) mod deploy;
 pub(crate) mod gossip;
+mod groups;
 pub(crate) mod instance;
 pub(crate) mod kv;
 mod manual;
@@ -58,7 +59,7 @@ use crate::output::Format;
 static VERSION: LazyLock<String> =
     LazyLock::new(|| format!("{} (commit {})", env!("CARGO_PKG_VERSION"), quorate_sim::COMMIT));
 
-/// A fault-tolerant coordination runtime for agents, tasks, calls and keys.
+/// A fault-tolerant runtime for durable workflows, sessions, routing and coordination.
 #[derive(Debug, Parser)]
 #[command(
     name = "quorate",
@@ -67,12 +68,11 @@ static VERSION: LazyLock<String> =
     arg_required_else_help = true,
     after_help = "\
 Examples:
-  quorate demo                              Run a sample job through failures and verify it
   quorate dev                               Start a local cluster
+  quorate agent deploy worker.py            Run a worker's handlers and workflows in it
+  quorate task submit -c echo -i hello      Submit a task, or start a workflow
+  quorate demo                              Run a sample job through failures and verify it
   quorate node start --dir DIR              Create a cluster on this machine's network
-  quorate task submit -c echo -i hello      Submit a task
-  quorate plugin new crier --world agent    Create an agent; `quorate dev --plugin crier` runs it
-  quorate call shout --input hello          Call that agent's `shout` capability
 
 Durations are written as 500ms, 90s, 5m or 1h30m.
 
@@ -97,7 +97,7 @@ impl Cli {
             let value = arg.get_env().and_then(std::env::var_os);
             if value.is_some_and(|value| value.is_empty()) { arg.env(None) } else { arg }
         });
-        let command = value::normalize(command);
+        let command = groups::with_grouped_help(value::normalize(command));
 
         let globals: Vec<Arg> =
             command.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
@@ -196,7 +196,7 @@ impl Global {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Submit, inspect, cancel, retry and remove durable tasks.
+    /// Submit, inspect, signal, cancel and retry durable tasks and workflows.
     #[command(subcommand)]
     Task(TaskCommand),
     /// Send messages to sessions, and read their turns, state and events.
