@@ -5,7 +5,7 @@ mod request;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_types::http::HEADER_IDEMPOTENCY_KEY;
+use quorate_types::http::{HEADER_IDEMPOTENCY_KEY, HEADER_WARNING};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::text::error_chain;
 use quorate_types::{RequestError, TraceId};
@@ -57,6 +57,20 @@ impl Client {
 
     pub(crate) async fn send_discarding(&self, request: HttpRequest) -> Result<(), ClientError> {
         self.send_for_body(request, Answer::confirmation).await
+    }
+
+    /// Like [`Self::send_discarding`], and returns the node's warnings about the request.
+    pub(crate) async fn send_for_warnings(
+        &self,
+        request: HttpRequest,
+    ) -> Result<Vec<String>, ClientError> {
+        self.send_for_body(request, |answer| {
+            let headers = answer.headers.get_all(HEADER_WARNING);
+            let texts = headers.iter().filter_map(|value| value.to_str().ok());
+            let warnings = texts.map(str::to_owned).collect();
+            answer.confirmation().map(|()| warnings)
+        })
+        .await
     }
 
     pub(crate) async fn send_for_bytes(
@@ -424,6 +438,17 @@ mod tests {
             let write = HttpRequest::post(&["v1", "tasks"]).body("application/json", "{}".into());
             let error = client.send_discarding(write).await.expect_err("no success");
             assert!(matches!(error, ClientError::Unreachable { .. }), "{error}");
+        })
+        .await;
+    }
+
+    #[tokio::test]
+    async fn signal_returns_the_warnings_of_the_node() {
+        let response = "HTTP/1.1 204 No Content\r\nquorate-warning: waits for \"go\"\r\n\r\n";
+        attempts_ending_with(response, async |client| {
+            let task = quorate_types::TaskId::new(0, 1);
+            let warnings = client.signal_with_warnings(task, "Go", Bytes::new()).await;
+            assert_eq!(warnings.expect("accepted"), ["waits for \"go\""]);
         })
         .await;
     }

@@ -125,12 +125,25 @@ impl Client {
     /// Sends a signal to a task, which need not wait for it yet. A large value becomes a blob.
     ///
     /// Repeating a signal changes nothing. Another value, a signal that has timed out and a signal to
-    /// a finished task are conflicts.
+    /// a finished task are conflicts. If the task waits for another name, this logs a warning.
     pub async fn signal(&self, id: TaskId, name: &str, value: Bytes) -> Result<(), ClientError> {
+        for warning in self.signal_with_warnings(id, name, value).await? {
+            tracing::warn!(task = %id, "{warning}");
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::signal`], but returns the node's warnings instead of logging them.
+    pub async fn signal_with_warnings(
+        &self,
+        id: TaskId,
+        name: &str,
+        value: Bytes,
+    ) -> Result<Vec<String>, ClientError> {
         let body = SendSignal { value: self.payload(value).await? };
         let path = ["v1", "tasks", &id.to_string(), "signals", name];
         let request = HttpRequest::new(Method::PUT, &path).json(&body)?;
-        self.send_discarding(request).await
+        self.send_for_warnings(request).await
     }
 
     /// Returns small data as it is, and stores large data as a blob.

@@ -35,14 +35,15 @@ impl Session<'_> {
                  submit it again, and signal it with `-f -`. For no value, pass `-i ''`"
             ));
         }
-        self.client.signal(id, name, value).await?;
+        // The node's warning would repeat `mismatch`.
+        self.client.signal_with_warnings(id, name, value).await?;
 
         mismatch.into_iter().for_each(warn);
         let sent = json!({ "id": id, "signal": name });
         self.output.emit(&sent, |_| format!("signal `{name}` sent to {id}"))
     }
 
-    /// Makes the API's check of a signal's name, because the client does not return its warning.
+    /// Makes the API's check of a signal's name, which a node skips if its state is behind or it is busy.
     async fn signal_mismatch(&self, id: TaskId, name: &str) -> anyhow::Result<Option<String>> {
         let task =
             prior_state(self.client.task_with_workflow(id, Consistency::Linearizable).await)?;
