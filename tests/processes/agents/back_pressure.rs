@@ -76,6 +76,22 @@ async fn send_and_state_wait_for_space_under_the_caps() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn doctor_names_every_task_that_waits_at_a_cap() {
+    let cluster = TestCluster::launch(|dir| server(dir, SESSION_PROBE, 1, "")).await;
+    cluster.run("quota set cap --max-key-bytes 20");
+
+    let script = "step model name; fill small 100";
+    let ann = submit(&cluster, Some("ann"), script).await;
+    let bob = submit(&cluster, Some("bob"), script).await;
+    until_async("both tasks in one report", async || {
+        let (_code, report) = cluster.try_run("doctor");
+        let is_named = |task: &TaskId| report.contains(&format!("task {task} has reached"));
+        [ann, bob].iter().all(is_named).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn child_waits_for_space_among_the_unfinished_tasks() {
     let cluster =
         TestCluster::launch(|dir| server(dir, WORKFLOW_PROBE, 1, "open_tasks_max = 2")).await;

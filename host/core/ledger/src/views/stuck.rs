@@ -170,15 +170,16 @@ fn reached_limits(ledger: &Ledger) -> Vec<ReachedLimit> {
         });
     }
 
-    // Whether a cap or a disk refuses a write depends on its size, so look for a task that waits.
-    let mut retrying = shard.tasks().retrying(SCANNED_MAX / 4).take(SCANNED_MAX);
-    reached.extend(retrying.find_map(|task| {
+    // Whether a cap or a disk refuses a write depends on its size, so look for tasks that wait.
+    let retrying = shard.tasks().retrying(SCANNED_MAX / 4).take(SCANNED_MAX);
+    let deferred = retrying.filter_map(|task| {
         let outcome = shard.task(task)?.progress().decisions.last()?.ended.as_ref()?;
         is_deferred_for_space(outcome).then(|| ReachedLimit {
             subject: format!("task {task}"),
             reason: outcome.clone(),
             task: Some(task),
         })
-    }));
+    });
+    reached.extend(deferred.take(LISTED_MAX));
     reached
 }
