@@ -114,3 +114,27 @@ async fn recovery_keeps_the_log_and_the_blobs_on_their_own_mounts() {
     assert_eq!(env.connect().get_blob(stored.sha256).await.expect("kept").len(), 100_000);
     env.stop(TIMEOUT);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_changes_nothing_if_a_mounted_log_does_not_fit() {
+    let mut env = TestCluster::launch(|dir| create_cluster(dir, 3, Vec::new())).await;
+    env.stop(TIMEOUT);
+
+    let data = env.path("node-1/data");
+    let mounted = |path| need("a small file system", Mount::tmpfs_over(path, 512));
+    let log = data.join("log");
+    let Some(_data) = mounted(&data) else { return };
+    let Some(_log) = mounted(&log) else { return };
+    fs::create_dir(log.join("extra")).expect("writable");
+    let large = fs::File::create(log.join("extra/large")).expect("writable");
+    large.set_len(1 << 30).expect("a sparse file");
+
+    let recover =
+        format!("cluster recover -f {} --accept-loss", text(&env.path("node-1/node.toml")));
+    env.exits(&recover, 1, &["nothing has changed, so free space"]);
+    assert!(data.join("identity").exists() && !data.join("recover.tmp").exists());
+
+    large.set_len(0).expect("truncated");
+    drop(large);
+    env.run(&recover);
+}

@@ -144,6 +144,7 @@ pub fn recover(config: &NodeConfig) -> BorrowedFuture<'_, Result<NewGeneration, 
         if !staging.shares_blobs() {
             link_blobs(&dir.join("blobs"), &building.join("blobs")).map_err(written)?;
         }
+        staging.check_space().map_err(|error| CreateDirError::at(dir)(error.into()))?;
         staging.commit().map_err(written)?;
 
         let old_dir = put_in_place(&staging, &disk).await.map_err(CreateDirError::at(dir))?;

@@ -176,6 +176,31 @@ impl<'a> Staging<'a> {
         sync_folder(self.dir)
     }
 
+    /// Checks that the old files on other file systems fit into the data directory's. After the
+    /// commit, a full disk would keep the node from starting.
+    pub(super) fn check_space(&self) -> io::Result<()> {
+        let mut needed = 0;
+        for name in state_files(self.dir) {
+            let path = self.dir.join(name);
+            if name != quorate_storage::BLOBS_DIR && is_mounted(&path) {
+                needed += size(&path)?;
+            }
+        }
+
+        let found = rustix::fs::statvfs(self.dir)?;
+        let free = found.f_bavail * found.f_frsize;
+        if needed <= free {
+            return Ok(());
+        }
+
+        remove(&self.work)?;
+        let reason = format!(
+            "keeping the old files from their own mounts needs {needed} bytes, but only {free} are \
+             free; nothing has changed, so free space and run the command again"
+        );
+        Err(io::Error::new(io::ErrorKind::StorageFull, reason))
+    }
+
     /// Declares the new files complete.
     pub(super) fn commit(&self) -> io::Result<()> {
         let building = self.work.join(BUILDING);
@@ -275,6 +300,14 @@ fn content(dir: &Path) -> io::Result<Vec<OsString>> {
     let mut names = entries.collect::<io::Result<Vec<_>>>()?;
     names.retain(|name| name != LOST_AND_FOUND);
     Ok(names)
+}
+
+fn size(path: &Path) -> io::Result<u64> {
+    let file = path.symlink_metadata()?;
+    if !file.is_dir() {
+        return Ok(file.len());
+    }
+    content(path)?.iter().map(|name| size(&path.join(name))).sum()
 }
 
 /// Whether only mount points are left here, without content. The move reports what cannot be read.
