@@ -18,7 +18,7 @@ use openraft::raft::{
 use openraft_rt::{AsyncRuntime, Mpsc, MpscReceiver, MpscSender, Select2};
 use parking_lot::Mutex;
 use quorate_ledger::Command;
-use quorate_types::{Disk, Lane, NodeId};
+use quorate_types::{Disk, GroupId, Lane, NodeId};
 
 use crate::allow_list::AllowList;
 use crate::instance::{Instance, InstanceSlot};
@@ -168,7 +168,13 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
         let first = append.entries.iter().enumerate().find_map(names_unadmitted);
         let Some((at, voter)) = first else { return Truncation::Nothing };
         let group = self.outbox.group();
-        tracing::warn!(%group, %from, %voter, "rejected a voter set that names a non-member");
+        if group == GroupId::SYSTEM {
+            tracing::warn!(%group, %from, %voter, "rejected a voter set that names a non-member");
+        } else {
+            // On a joining server, a shard often runs ahead of the system group.
+            tracing::info!(%group, %from, %voter, "a voter set waits until its voter is a known member");
+        }
+
         append.entries.truncate(at);
         append.entries.last().map_or(Truncation::All, |entry| Truncation::After(entry.log_id))
     }
