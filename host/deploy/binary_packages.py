@@ -21,6 +21,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 LICENSE = HERE.parents[1] / "LICENSE"
+CRATE_LICENCES = "THIRD-PARTY-LICENSES"
 NAME = "quorate-cli"
 SUMMARY = "The quorate binary: the server and command line of the Quorate coordination runtime"
 # `npm pack` gives every file this time, because some tools reject times before 1980.
@@ -49,6 +50,7 @@ PLATFORMS = {
 @dataclass(frozen=True)
 class Build:
     binary: bytes
+    crate_licences: bytes
     version: str
     platform: Platform
     folder: Path
@@ -88,11 +90,13 @@ def write_wheel(build: Build) -> None:
     metadata = (
         f"Metadata-Version: 2.4\nName: {NAME}\nVersion: {version}\nSummary: {SUMMARY}\n"
         "License-Expression: Apache-2.0\nLicense-File: LICENSE\n"
+        f"License-File: {CRATE_LICENCES}\n"
     )
     layout = f"Wheel-Version: 1.0\nGenerator: quorate\nRoot-Is-Purelib: false\nTag: {tag}\n"
     files = {
         f"{stem}.data/scripts/quorate": build.binary,
         f"{stem}.dist-info/licenses/LICENSE": LICENSE.read_bytes(),
+        f"{stem}.dist-info/licenses/{CRATE_LICENCES}": build.crate_licences,
         f"{stem}.dist-info/METADATA": metadata.encode(),
         f"{stem}.dist-info/WHEEL": layout.encode(),
     }
@@ -142,7 +146,8 @@ def write_npm_binary(build: Build) -> None:
     if build.platform.os == "linux":
         fields["libc"] = ["glibc"]
 
-    write_npm(build, build.platform.npm_package, fields, {"quorate": build.binary})
+    files = {"quorate": build.binary, CRATE_LICENCES: build.crate_licences}
+    write_npm(build, build.platform.npm_package, fields, files)
 
 
 def write_npm_launcher(build: Build, *, for_registry: bool) -> None:
@@ -166,6 +171,7 @@ def main() -> None:
     parser.add_argument("folder", type=Path)
     parser.add_argument("--version", required=True, help="the binary's version")
     parser.add_argument("--target", required=True, help="the binary's Rust target")
+    parser.add_argument("--crate-licences", type=Path, required=True, help="from crate_licences.py")
     parser.add_argument("--compression", type=int, default=6, help="from 1 to 9")
     parser.add_argument("--for-registry", action="store_true", help="as in .ci/package")
     args = parser.parse_args()
@@ -175,7 +181,8 @@ def main() -> None:
         print(f"the binary has no wheel or npm package for {args.target}", file=sys.stderr)
         return
 
-    build = Build(args.binary.read_bytes(), args.version, platform, args.folder, args.compression)
+    binary, licences = args.binary.read_bytes(), args.crate_licences.read_bytes()
+    build = Build(binary, licences, args.version, platform, args.folder, args.compression)
     write_wheel(build)
     write_npm_binary(build)
     write_npm_launcher(build, for_registry=args.for_registry)

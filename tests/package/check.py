@@ -9,6 +9,7 @@ import subprocess
 import sys
 import tempfile
 import unittest
+import zipfile
 from pathlib import Path
 
 SOURCE = Path(__file__).resolve().parents[2]
@@ -72,6 +73,19 @@ class Packages(unittest.TestCase):
         notice = (self.root / "usr/share/doc/quorate/copyright").read_text()
         self.assertIn("/usr/share/common-licenses/Apache-2.0", notice)
         self.assertEqual((self.tarball / "LICENSE").read_bytes(), (SOURCE / "LICENSE").read_bytes())
+
+    def test_every_package_with_the_binary_has_the_licences_of_its_crates(self) -> None:
+        name = "THIRD-PARTY-LICENSES"
+        licences = (self.tarball / name).read_text()
+        for expected in ["\nwasmtime ", "\nopenraft ", "\nwit-bindgen ", "Permission is hereby"]:
+            self.assertIn(expected, licences)
+
+        self.assertEqual((self.root / "usr/share/doc/quorate" / name).read_text(), licences)
+        [npm] = self.dist.glob("quorate-cli-linux-*.tgz")
+        self.assertEqual(run("tar", "-xzOf", npm, f"package/{name}"), licences)
+        [wheel] = self.dist.glob("quorate_cli-*.whl")
+        with zipfile.ZipFile(wheel) as archive:
+            self.assertTrue(any(path.endswith(f"licenses/{name}") for path in archive.namelist()))
 
     def test_changelog_names_the_version_of_the_package_and_of_its_binary(self) -> None:
         changelog = self.tarball / "changelog"
