@@ -74,7 +74,8 @@ export class Client {
     body?: unknown,
     query?: Record<string, string | number | boolean | readonly string[] | undefined>,
   ): Promise<T> {
-    const request = { method, path, query, once: method !== "GET", onLoss: warnOnce };
+    const once = method !== "GET" && !hasOwnKey(path, body);
+    const request = { method, path, query, once, onLoss: warnOnce };
     return this.http.json<T>(request, body);
   }
 
@@ -625,4 +626,11 @@ export class Client {
       await lock.release();
     }
   }
+}
+
+/** These routes take an idempotency key in the body, and refuse another one in the header. */
+function hasOwnKey(path: string, body: unknown): boolean {
+  const fields = Object(body) as Record<string, unknown>;
+  if (path === "/v1/decisions") return Boolean(fields.key);
+  return path === "/v1/tasks" && Boolean(fields.idempotency_key);
 }

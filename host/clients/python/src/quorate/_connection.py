@@ -18,6 +18,8 @@ _BLOB_WAIT = 60.0
 # A transfer that stands still for this long, plus a second for each MiB of an upload, has stalled.
 _BLOB_SILENCE = 10.0
 _PAGE_ITEMS = 100
+# These routes take an idempotency key in the body, and refuse another one in the header.
+_KEY_FIELDS = {"/v1/decisions": "key", "/v1/tasks": "idempotency_key"}
 
 
 class Connection:
@@ -52,7 +54,10 @@ class Connection:
 
         The keyword arguments are the query parameters.
         """
-        return await self._http.any_json(method, path, body, query=query, once=method != "GET")
+        key_field = _KEY_FIELDS.get(path)
+        has_own_key = isinstance(body, dict) and key_field is not None and bool(body.get(key_field))
+        once = method != "GET" and not has_own_key
+        return await self._http.any_json(method, path, body, query=query, once=once)
 
     async def put_blob(self, data: bytes) -> str:
         """Stores a blob, and returns its SHA-256."""
