@@ -12,7 +12,8 @@ import { duration, noOtherOptions, timeLimit } from "./checks.js";
 import { Client } from "./client.js";
 import { QuorateError, TimedOutError } from "./errors.js";
 import type { ClientOptions, WorkerOptions } from "./options.js";
-import { waitAtMost } from "./time.js";
+import type { Agent } from "./records.js";
+import { sleep, waitAtMost } from "./time.js";
 import { Worker } from "./worker.js";
 
 // The shell leads the cluster's process group. Its input closes however this process ends, even by
@@ -24,6 +25,7 @@ const STOP_WAIT_MS = 15_000;
 const LOG_CHARS_MAX = 4_096;
 // The time that running handlers get to end or suspend, before each timer is skipped.
 const SKIP_TIMEOUT_MS = 60_000;
+const REGISTRATION_POLL_MS = 10;
 
 export interface LocalClusterOptions {
   /** The `quorate` program. The default is `QUORATE_BIN`, the `quorate-cli` package or the PATH. */
@@ -108,6 +110,9 @@ export class LocalCluster {
     noOtherOptions("skipTime", others);
     let leftMs = duration("ms", ms ?? NaN) ?? 0;
 
+    // No task can start at a worker that the node does not know yet, so its timers would be missed.
+    await Promise.all(this.#workers.map((worker) => worker.registered()));
+
     const { http } = this.client({ timeoutMs: SKIP_TIMEOUT_MS, ...(namespace && { namespace }) });
     const shape = { skipped_ms: "number" } as const;
     const request = { method: "POST", path: "/v1/tasks:skip-time", once: true, shape };
@@ -147,11 +152,43 @@ function defaultBinary(): string {
 
 class OwnedWorker extends Worker {
   readonly #runs: Promise<void>[] = [];
+  /** Whether `run` has begun, and its registration has not been seen. */
+  #isStarting = false;
+
+  constructor(private readonly settings: WorkerOptions) {
+    super(settings);
+  }
 
   override async run({ handleSignals = false } = {}): Promise<void> {
     const running = super.run({ handleSignals });
     this.#runs.push(running);
-    await running;
+    this.#isStarting = true;
+    await running.finally(() => (this.#isStarting = false));
+  }
+
+  override stop(): void {
+    this.#isStarting = false;
+    super.stop();
+  }
+
+  /** Waits for a worker that is starting. */
+  async registered(): Promise<void> {
+    if (!this.#isStarting) return;
+
+    const client = new Client(this.settings);
+    const isThis = ({ spec }: Agent) => spec.name === this.name;
+    const deadline = performance.now() + SKIP_TIMEOUT_MS;
+    try {
+      while (this.#isStarting && !(await client.agents()).some(isThis)) {
+        if (performance.now() > deadline) {
+          throw new TimedOutError(`the worker ${this.name} has not registered`, "timeout");
+        }
+        await sleep(REGISTRATION_POLL_MS);
+      }
+      this.#isStarting = false;
+    } finally {
+      client.close();
+    }
   }
 
   async cancel(): Promise<void> {
