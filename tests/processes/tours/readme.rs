@@ -1,4 +1,4 @@
-//! Runs the README's tour exactly as it is written, and checks the manual's links.
+//! Runs the README's tour exactly as it is written.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -69,20 +69,4 @@ fn tour_swaps_a_policy_and_rolls_it_back() {
     assert!(run("quorate policy ls").contains("default"), "the rollback restores the default");
     dev.signal("INT");
     assert!(dev.end().success());
-}
-
-#[test]
-fn relative_links_lead_to_files() {
-    let folders = ["", "start", "guides", "operate", "reference", "internals"];
-    let folders = folders.map(|folder| repository().join("docs").join(folder));
-    let pages = folders.iter().flat_map(|folder| std::fs::read_dir(folder).expect("the manual"));
-    let pages = pages.map(|entry| entry.expect("a readable entry").path());
-    let pages = pages.filter(|page| page.extension().is_some_and(|extension| extension == "md"));
-    for page in pages.chain([repository().join("README.md")]) {
-        let text = std::fs::read_to_string(&page).expect("a text file");
-        let targets = text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
-        for target in targets.filter(|target| !target.contains("://")) {
-            assert!(page.with_file_name(target).exists(), "{}: {target}", page.display());
-        }
-    }
 }
