@@ -58,7 +58,7 @@ impl GuardedBalancer {
                 state.has_picked = true;
                 live.decide(key, work).or_else(|fault| {
                     self.handle_failure(&fault);
-                    let message = "the policy failed on this request; see `quorate policy logs`";
+                    let message = "the policy failed on this request; see `quorate policy explain`";
                     Ok(Decision::Reject(Rejection::new(500, message, None)))
                 })
             }
