@@ -26,7 +26,8 @@ LANGUAGES = {
 EDITS = 5
 WORKFLOWS = 1000
 CLIENTS = 16
-TURNS = 200
+# A node with the default `memory_mib` admits 164 Python instances.
+TURNS = 150
 TOKENS = 50
 TIMEOUT = 600
 
