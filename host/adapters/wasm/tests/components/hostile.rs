@@ -195,7 +195,8 @@ fn timed_out_compile_finishes_in_background() {
         assert!(matches!(error, AdmitError::CompileTooSlow { .. }), "{error:?}");
         std::thread::yield_now();
     }
-    assert_eq!((host.compiles().compiled, host.compiles().from_memory), (0, 1));
+    // The last retry has either found the result in memory, or was waiting when it arrived.
+    assert_eq!(host.compiles().compiled + host.compiles().from_memory, 1);
 }
 
 #[test]
