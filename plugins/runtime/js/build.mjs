@@ -100,6 +100,11 @@ async function bundle(entry, options) {
   return sourceTable(code, JSON.parse(map)) + code;
 }
 
+// While a generator closes, esbuild's helper resumes each `await` with `return`, which abandons a
+// `finally` block. Only the `await` of a `yield*`, which `v[1]` marks, has to pass the `return` on.
+const withFinishingGenerators = (code) =>
+  code.replace('resume(k === "return" ? k : "next"', 'resume(k === "return" && v[1] ? k : "next"');
+
 // event-loop.js explains why `async` is compiled away. esbuild cannot do that to a top-level `await`.
 async function bundleForQuickJs() {
   // As an import, this also finds working.ts.
@@ -111,7 +116,7 @@ async function bundleForQuickJs() {
 
   try {
     const supported = { "async-await": false, "async-generator": false, "for-await": false };
-    return await bundle("agent.js", { ...options, supported });
+    return withFinishingGenerators(await bundle("agent.js", { ...options, supported }));
   } catch (error) {
     const at = error.errors?.find(({ text }) => text.startsWith("Top-level await"))?.location;
     if (!at) throw error;

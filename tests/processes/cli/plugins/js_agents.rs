@@ -67,6 +67,19 @@ fn project_without_an_engine_keeps_numbers_and_recurses_deeply() {
 }
 
 #[test]
+#[ignore = "soak suite: toolchains"]
+fn closed_generator_finishes_its_cleanup_on_quickjs() {
+    if !can_build("js") {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a folder");
+    let dir = build(folder.path(), "generators", &["clock"]);
+
+    let output = quorate(&dir, &["plugin", "run", "generators.wasm", "--input", "go"]);
+    assert_eq!(output.stdout.trim_ascii(), b"inner,inner,outer", "{output:?}");
+}
+
+#[test]
 fn new_agent_gets_an_engine_that_its_node_can_build() {
     for (version, engine) in [("v18.19.0", "quickjs"), ("v20.0.0", "starlingmonkey")] {
         let folder = tempfile::tempdir().expect("a folder");
