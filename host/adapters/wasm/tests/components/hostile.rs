@@ -196,7 +196,13 @@ fn timed_out_compile_finishes_in_background() {
         std::thread::yield_now();
     }
     // The last retry has either found the result in memory, or was waiting when it arrived.
-    assert_eq!(host.compiles().compiled + host.compiles().from_memory, 1);
+    let before = host.compiles();
+    assert_eq!(before.compiled + before.from_memory, 1);
+
+    // Either way, the result of the compilation that timed out is kept.
+    assert!(host.admit(&component).is_ok());
+    let after = host.compiles();
+    assert_eq!((after.compiled, after.from_memory), (before.compiled, before.from_memory + 1));
 }
 
 #[test]
