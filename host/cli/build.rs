@@ -26,7 +26,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             println!("cargo::rerun-if-changed=../../{folder}");
             for file in files(&root.join(folder))? {
                 let path = Path::new(place).join(file.strip_prefix(root.join(folder))?);
-                let (path, file) = (path.display().to_string(), file.display().to_string());
+                let path = path.display().to_string();
+                let file = file.display().to_string();
                 writeln!(code, "    ({path:?}, include_str!({file:?})),")?;
             }
         }

@@ -260,7 +260,8 @@ fn wait(
 ) -> Result<CompileResult, RecvTimeoutError> {
     let cpu_time =
         || Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
-    let (began, cpu_limit) = (Instant::now(), cpu_time() + time_max);
+    let began = Instant::now();
+    let cpu_limit = cpu_time() + time_max;
 
     loop {
         let answer = answered.recv_timeout(cpu_limit.saturating_sub(cpu_time()));

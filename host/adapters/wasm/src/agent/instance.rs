@@ -249,7 +249,8 @@ impl AgentInstance {
         state.limiter.memory_bytes_max = component.memory_limit(settings.memory_bytes);
 
         if let Some(source) = &component.source {
-            let (env, archive) = (Arc::clone(&state.env), source.archive.clone());
+            let env = Arc::clone(&state.env);
+            let archive = source.archive.clone();
             state.gateway = Some(Arc::new(Gateway::new(env, component.grants, archive)));
         }
 

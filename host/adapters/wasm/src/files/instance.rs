@@ -93,7 +93,8 @@ impl AgentFiles {
 
     /// Unpacks a worker's source, unless another deployment has.
     pub(crate) async fn unpack(&self, archive: Bytes) -> Result<Arc<Unpacked>, FileError> {
-        let (store, digest) = (Arc::clone(&self.store), Digest::of(&archive));
+        let store = Arc::clone(&self.store);
+        let digest = Digest::of(&archive);
         let unpack = move || store.find(digest).map_or_else(|| store.unpack(digest, &archive), Ok);
         tokio::task::spawn_blocking(unpack).await.map_err(io::Error::from)?
     }

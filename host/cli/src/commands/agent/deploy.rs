@@ -140,7 +140,8 @@ impl Session<'_> {
         args: &DeployArgs,
         spec: &mut DeploymentSpec,
     ) -> anyhow::Result<(String, Digest)> {
-        let (component, name) = (&*args.component, args.name.as_deref());
+        let component = &*args.component;
+        let name = args.name.as_deref();
         let shipped = builtin::find(component).filter(|found| found.world == World::Agent);
         let (bytes, mut name) = match (shipped, name.map(str::to_owned)) {
             (Some(found), name) => {

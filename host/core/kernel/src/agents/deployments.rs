@@ -139,7 +139,8 @@ impl Deployments {
         // The component that a deployment already runs is no downgrade, whatever came after it.
         let deployed = cx.view.system().deployment(&check.id);
         let is_new = deployed.is_none_or(|deployment| deployment.digest != check.digest);
-        let (id, spec) = (check.id.clone(), check.spec.clone());
+        let id = check.id.clone();
+        let spec = check.spec.clone();
         let load = DeploymentLoad { key: None, id, spec, kept: None, secrets: None };
         let load = for_trial(cx, load);
         let preparation = Preparation {

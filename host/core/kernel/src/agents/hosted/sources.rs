@@ -49,7 +49,8 @@ impl HostedAgents {
         index: usize,
         grant: &LeasedTask,
     ) -> LeaseVersion {
-        let (task, capabilities) = (grant.lease.task, &grant.spec.capabilities);
+        let task = grant.lease.task;
+        let capabilities = &grant.spec.capabilities;
         let run = cx.view.shard_of(task).map(|shard| shard.run_versions(task)).unwrap_or_default();
         let Some(chosen) = SourceVersion::choose(self.sources(index), capabilities, run.tie) else {
             return LeaseVersion::Component(self.version_for(cx, index, capabilities.first()));
