@@ -9,12 +9,12 @@ pub(super) mod stream_access;
 mod stream_audit;
 pub(super) mod stream_fallback;
 mod stream_proxy;
+mod stream_socket;
 mod stream_submit;
 mod stream_weights;
 pub(super) mod stream_work;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::Arc;
 
 use axum::http::header::{CONNECTION, UPGRADE};
@@ -28,15 +28,15 @@ use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::kv::{KvOperation, KvRead, KvRequest, KvWatch, LeaseId};
 use quorate_types::service::{Consistency, op};
 use quorate_types::stream_protocol::{
-    ClientFrame, FrameError, HEARTBEAT, HEARTBEAT_INTERVAL, PROTOCOL, ServerFrame, read_frame,
-    take_frame,
+    ClientFrame, PROTOCOL, ProxyRequest, ServerFrame, read_frame, take_frame,
 };
 use quorate_types::{GroupId, RequestError, TaskSpec, TraceId};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
 use self::stream_audit::BatchLines;
+use self::stream_socket::StreamError;
+pub(super) use self::stream_socket::run;
 use self::stream_weights::{read_reply_bytes, reply_bytes, weight};
 use self::stream_work::InFlight;
 use crate::server::access::Access;
@@ -50,9 +50,6 @@ use crate::server::{ApiError, ApiResult, Input, Shared};
 /// Frames in flight per stream: four full log entries. A large request or reply counts as several
 /// frames, for 64 MiB in total.
 const IN_FLIGHT_MAX: u32 = 4096;
-const READ_BYTES: usize = 256 << 10;
-/// Capacity that the write buffer retains after a burst.
-const WRITE_BYTES: usize = 256 << 10;
 /// Limit on a multi-frame batch or its replies: half a command and a quarter of a peer frame, so
 /// that no request is rejected for the size of the others.
 const BATCH_BYTES: usize = 1 << 20;
@@ -99,81 +96,6 @@ fn wants_stream(headers: &HeaderMap) -> bool {
     has(CONNECTION, "upgrade") && has(UPGRADE, PROTOCOL)
 }
 
-#[derive(Debug, thiserror::Error)]
-enum StreamError {
-    #[error("connection failed: {0}")]
-    Io(#[from] io::Error),
-    #[error(transparent)]
-    Frame(#[from] FrameError),
-    #[error(transparent)]
-    Denied(#[from] RequestError),
-    #[error("the token was revoked or has expired")]
-    TokenEnded,
-}
-
-pub(super) async fn run(
-    api: Shared,
-    access: Access,
-    origin: Origin,
-    trace: TraceId,
-    socket: impl AsyncRead + AsyncWrite,
-) {
-    let mut buffer = BytesMut::with_capacity(READ_BYTES);
-    let (mut reader, mut writer) = tokio::io::split(socket);
-    let outbox = Arc::new(Outbox::default());
-    let connection = Arc::new(Connection {
-        work: Arc::new(InFlight::new(Arc::clone(&api), access.clone(), Arc::clone(&outbox))),
-        api,
-        access,
-        outbox,
-        in_flight: Arc::new(Semaphore::new(usize::try_from(IN_FLIGHT_MAX).unwrap_or(usize::MAX))),
-        bound: Mutex::default(),
-        origin,
-        trace,
-    });
-    let writing = async {
-        let mut out = BytesMut::new();
-        loop {
-            // The writer sends heartbeats unprompted, because a full stream is not being read.
-            if !connection.outbox.take(&mut out, HEARTBEAT_INTERVAL).await {
-                out.extend_from_slice(HEARTBEAT);
-            } else if connection.work.has_requests() {
-                connection.outbox.gather(&mut out).await;
-            }
-            connection.check_token()?;
-            writer.write_all(&out).await?;
-            writer.flush().await?;
-            out.clear();
-            if out.capacity() > WRITE_BYTES {
-                out = BytesMut::new();
-            }
-        }
-    };
-    let mut tasks = JoinSet::new();
-    let reading = async {
-        let mut watches = BTreeMap::new();
-        loop {
-            connection.check_token()?;
-            connection.handle_frames(&mut buffer, &mut tasks, &mut watches).await?;
-            buffer.reserve(READ_BYTES);
-            if reader.read_buf(&mut buffer).await? == 0 {
-                return Ok(());
-            }
-            while tasks.try_join_next().is_some() {}
-        }
-    };
-    let result: Result<(), StreamError> = tokio::select! {
-        result = reading => result,
-        result = writing => result,
-        () = connection.work.shut_down() => Ok(()),
-    };
-    if let Err(error) = result {
-        tracing::debug!(%error, "stream ended");
-    }
-    tasks.abort_all();
-    connection.revoke_bound().await;
-}
-
 struct Connection {
     api: Shared,
     access: Access,
@@ -200,22 +122,37 @@ struct Batch {
 
 /// The unsent batches, by group and by whether they wait for admission.
 type Batches = BTreeMap<(Option<GroupId>, bool), Batch>;
-type Watches = BTreeMap<u64, tokio::task::AbortHandle>;
+
+/// The requests of a stream that are being served.
+#[derive(Default)]
+struct Running {
+    requests: JoinSet<()>,
+    /// The requests that can take a worker's calls, which would be lost with an aborted task.
+    polls: JoinSet<()>,
+    watches: BTreeMap<u64, tokio::task::AbortHandle>,
+}
 
 impl Connection {
-    /// Runs before every write, so an idle stream ends at its next heartbeat.
-    fn check_token(&self) -> Result<(), StreamError> {
-        self.access.check_valid(&self.api).map_err(|_cause| StreamError::TokenEnded)
+    fn new(api: Shared, access: Access, origin: Origin, trace: TraceId) -> Self {
+        let outbox = Arc::new(Outbox::default());
+        let work = Arc::new(InFlight::new(Arc::clone(&api), access.clone(), Arc::clone(&outbox)));
+        let permits = usize::try_from(IN_FLIGHT_MAX).unwrap_or(usize::MAX);
+        let in_flight = Arc::new(Semaphore::new(permits));
+        Self { api, access, outbox, work, in_flight, bound: Mutex::default(), origin, trace }
+    }
+
+    fn has_valid_token(&self) -> bool {
+        self.access.check_valid(&self.api).is_ok()
     }
 
     async fn handle_frames(
         self: &Arc<Self>,
         buffer: &mut BytesMut,
-        tasks: &mut JoinSet<()>,
-        watches: &mut Watches,
+        running: &mut Running,
     ) -> Result<(), StreamError> {
         let mut groups = Batches::new();
         while let Some(frame) = take_frame(buffer)? {
+            let tasks = &mut running.requests;
             let mut message: ClientFrame = read_frame(&frame)?;
             let audit = stream_audit::line(self, &message);
             if let Err(error) = stream_access::check(&self.access, &mut message) {
@@ -260,9 +197,9 @@ impl Connection {
             if u32::try_from(free).is_ok_and(|free| free < weight) {
                 self.flush(&mut groups, tasks);
             }
-            self.handle_frame(message, (frame.len(), weight), tasks, watches).await;
+            self.handle_frame(message, (frame.len(), weight), running).await;
         }
-        self.flush(&mut groups, tasks);
+        self.flush(&mut groups, &mut running.requests);
         Ok(())
     }
 
@@ -299,8 +236,7 @@ impl Connection {
         };
         audit.finish(&result);
 
-        self.outbox
-            .put(|out| match result {
+        self.put(|out| match result {
                 Ok(replies) if replies.len() == ids.len() => {
                     for (id, answer) in ids.into_iter().zip(replies) {
                         put(out, &ServerFrame::Kv(id, Ok(answer)));
@@ -321,18 +257,19 @@ impl Connection {
         self: &Arc<Self>,
         message: ClientFrame,
         (bytes, weight): (usize, u32),
-        tasks: &mut JoinSet<()>,
-        watches: &mut Watches,
+        running: &mut Running,
     ) {
+        let Running { requests: tasks, polls, watches } = running;
         match message {
             ClientFrame::Kv { .. } => unreachable!("key-value frames are batched"),
             ClientFrame::Call { id, spec, key } => {
                 self.work.call(tasks, (id, weight), *spec, key).await;
             }
             ClientFrame::Exchange { header, agent, exchange } => {
-                self.work.exchange(tasks, (header, weight), agent, *exchange).await;
+                self.work.exchange(polls, (header, weight), agent, *exchange).await;
             }
             ClientFrame::Proxy { header, request } => {
+                let tasks = if matches!(request, ProxyRequest::Poll(..)) { polls } else { tasks };
                 self.work.proxy(tasks, (header, weight), request).await;
             }
             ClientFrame::Cancel { id } => self.work.cancel(id),
@@ -447,7 +384,14 @@ impl Connection {
     }
 
     async fn send(&self, reply: &ServerFrame) {
-        self.outbox.put(|out| put(out, reply)).await;
+        self.put(|out| put(out, reply)).await;
+    }
+
+    /// Withholds a reply that is ready only after the token has ended.
+    async fn put(&self, write: impl FnOnce(&mut BytesMut)) {
+        if self.has_valid_token() {
+            self.outbox.put(write).await;
+        }
     }
 
     fn bound(&self) -> MutexGuard<'_, BTreeSet<(LeaseId, String)>> {

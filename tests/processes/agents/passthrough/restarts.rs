@@ -1,16 +1,19 @@
-//! Streams that are open while a node is drained or stopped.
+//! Requests that are open while a node is drained or stopped, or a token is revoked.
 
+use std::cell::Cell;
 use std::time::Duration;
 
+use futures::future::join_all;
 use quorate_types::NodeId;
-use reqwest::Response;
+use reqwest::{Method, Response};
+use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
 use super::lifecycle::open_stream;
 use super::mock::{Mock, Received};
-use super::{agents_of, entry_url, proxy_with, served};
-use crate::harness::{TIMEOUT, TestCluster, create_cluster, http, send_signal, until_async};
+use super::{agents_of, entry_url, proxy_with, request, served};
+use crate::harness::{TIMEOUT, TestCluster, create_cluster, http, send_signal, until_async, write_file};
 
 /// Servers whose drain outlasts any delay of the test.
 async fn cluster_of(nodes: u8) -> TestCluster {
@@ -155,4 +158,65 @@ async fn stopping_node_answers_a_late_request_on_an_idle_connection() {
     let head = exchange(&cluster, &mut socket, &mut mock).await;
     assert!(head.contains("connection: close"), "{head}");
     await_exit(&mut cluster, 2).await;
+}
+
+/// Replaces the token in the file `token` with a new one.
+fn issue_token(cluster: &TestCluster, name: &str) {
+    let created = cluster.run(&format!("token create {name} --role worker -o json"));
+    // A note on standard error follows the document.
+    let created: Value = serde_json::from_str(created.lines().next().expect("a line")).expect("JSON");
+
+    let token = created["token"].as_str().expect("a secret");
+    let written = write_file(cluster.dir(), "token.new", token.as_bytes());
+    std::fs::rename(written, cluster.path("token")).expect("a writable folder");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rotation_of_the_proxies_token_fails_no_request() {
+    const PROXIES: usize = 8;
+    const CALLERS: usize = 32;
+    const REQUESTS_PER_PHASE: usize = 300;
+
+    let cluster = TestCluster::of(1).await;
+    let mut mock = Mock::start();
+    issue_token(&cluster, "old");
+    let file = cluster.path("token").display().to_string();
+    let variables = [("QUORATE_TOKEN", ""), ("QUORATE_TOKEN_FILE", file.as_str())];
+    let start = |nth| {
+        proxy_with(&cluster, &format!("{} -c model --name proxy-{nth}", mock.url()), &variables)
+    };
+    let _proxies: Vec<_> = (0..PROXIES).map(start).collect();
+    issue_token(&cluster, "new");
+
+    let answered = Cell::new(0);
+    let is_over = Cell::new(false);
+    let upstream = async {
+        loop {
+            mock.next().await.answer(200, "served").await;
+        }
+    };
+    let caller = async || {
+        while !is_over.get() {
+            // The node does not repeat a POST that may have run.
+            let response = request(&cluster, Method::POST, "model").send().await;
+            assert_eq!(response.expect("a response").text().await.expect("a body"), "served");
+            answered.set(answered.get() + 1);
+        }
+    };
+    let more_answers = async || {
+        let wanted = answered.get() + REQUESTS_PER_PHASE;
+        until_async("more answers", async || (answered.get() >= wanted).then_some(())).await;
+    };
+    let operator = async {
+        more_answers().await;
+        cluster.client.revoke_token("old").await.expect("a revocation");
+        more_answers().await;
+        is_over.set(true);
+    };
+
+    let callers = join_all((0..CALLERS).map(|_nth| caller()));
+    tokio::select! {
+        () = upstream => {}
+        _finished = async { tokio::join!(callers, operator) } => {}
+    }
 }

@@ -14,7 +14,7 @@ use quorate_types::http::Exchange;
 use quorate_types::kv::key::check_namespace;
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::routing::CallHints;
-use quorate_types::stream_protocol::{CallOutput, ProxyRequest, ServerFrame, WORK_PERMITS_MAX};
+use quorate_types::stream_protocol::{CallOutput, ProxyAnswer, ProxyRequest, ServerFrame, WORK_PERMITS_MAX};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{AgentId, RequestError};
 use tokio::sync::{Semaphore, oneshot};
@@ -28,7 +28,7 @@ use crate::server::outbox::{Outbox, Urgency, put};
 use crate::server::state::GRACE;
 use crate::server::{Api, Shared};
 
-/// The interval at which a stream is checked for requests at shutdown.
+/// The interval at which a stream is checked for requests while it ends.
 const SHUTDOWN_INTERVAL: Duration = Duration::from_millis(10);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -102,22 +102,24 @@ impl InFlight {
         self.permits.available_permits() < WORK_PERMITS_MAX
     }
 
+    /// Completes when no request is in flight, and all replies are written.
+    pub(super) async fn answered(&self) {
+        while self.has_requests() || !self.outbox.is_flushed() {
+            tokio::time::sleep(SHUTDOWN_INTERVAL).await;
+        }
+    }
+
     /// Completes when the server shuts down, once the calls in flight have been answered.
     pub(super) async fn shut_down(&self) {
         self.api.closing().wait().await;
 
-        let answered = async {
-            while self.has_requests() || !self.outbox.is_flushed() {
-                tokio::time::sleep(SHUTDOWN_INTERVAL).await;
-            }
-        };
         let cut = async {
             self.api.options.drained().await;
             // The drain ends with the last call, whose answer has yet to be written.
             tokio::time::sleep(FLUSH_TIMEOUT).await;
         };
         tokio::select! {
-            () = answered => {}
+            () = self.answered() => {}
             () = cut => {}
         }
     }
@@ -150,10 +152,20 @@ impl InFlight {
                 answer = answer => frame(id, answer),
             };
             this.cancel(id);
-            this.outbox.put_with(urgency, |out| put(out, &answer)).await;
+            // A poll has checked the token when it took its work, which cannot be taken back now.
+            if has_work(&answer) || this.access.check_valid(&this.api).is_ok() {
+                this.outbox.put_with(urgency, |out| put(out, &answer)).await;
+            }
             drop(permit);
         });
     }
+}
+
+fn has_work(answer: &ServerFrame) -> bool {
+    if let ServerFrame::Exchanged(_id, Ok(work)) = answer {
+        return !work.leases.is_empty() || !work.calls.is_empty();
+    }
+    matches!(answer, ServerFrame::Proxy(_id, Ok(ProxyAnswer::Calls { calls, .. })) if !calls.is_empty())
 }
 
 /// Routes a call, and returns its whole reply.
