@@ -8,12 +8,13 @@ use std::process::Command;
 use quorate_cli::local::LocalClusterSpec;
 use quorate_types::service::Consistency;
 use quorate_types::{Payload, TaskSpec, TaskState};
+use tokio::task::block_in_place;
 
 use crate::guests::text;
 use crate::guests::wasi::Probe;
 use crate::harness::{
-    QUORATE, TestCluster, agent, assert_mentions, cluster_spec, create_cluster_of, finished, until,
-    until_async, write_file,
+    QUORATE, TestCluster, agent, assert_mentions, cluster_spec, create_cluster_of, finished,
+    quorate, until, until_async, write_file,
 };
 
 pub(crate) fn probe() -> PathBuf {
@@ -107,6 +108,38 @@ async fn panic_of_a_policy_is_explained() {
         Some(env.try_run("policy explain").1).filter(|text| text.contains("failed on n1"))
     });
     assert_mentions(&explained, &fragments);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn limited_token_sees_the_panics_of_only_its_own_policy() {
+    let policy = Probe::Policy.path().display().to_string();
+    let program = Probe::Module.path().display().to_string();
+    let env = TestCluster::of(1).await;
+    for namespace in ["shop", "bank"] {
+        env.run(&format!("agent deploy {program} --name probe -n {namespace}"));
+        let slot = format!("--slot failure --for-namespace {namespace}");
+        env.run(&format!(r#"policy apply {policy} {slot} --config {{"after":3}}"#));
+    }
+    let explain = |namespace: &str, token: &str| {
+        let command = format!("policy explain --slot failure --for-namespace {namespace}");
+        block_in_place(|| quorate(&command, &env.targets, token)).1
+    };
+    let panic_in = |namespace: &str, token: &str| {
+        for _plan in 0..3 {
+            env.exits(&format!("call probe --input panic -n {namespace}"), 1, &["panicked"]);
+        }
+        let shown = || Some(explain(namespace, token)).filter(|text| text.contains("failed on n1"));
+        assert_mentions(&until("the panic is shown", shown), &["out of plans"]);
+    };
+    let created = env.run("token create shop-ops --role operator -n shop");
+    let token = created.lines().next().expect("a secret");
+
+    panic_in("bank", env.token());
+    for namespace in ["shop", "bank"] {
+        let explained = explain(namespace, token);
+        assert!(!explained.contains("out of plans"), "{explained}");
+    }
+    panic_in("shop", token);
 }
 
 #[test]

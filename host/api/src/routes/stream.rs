@@ -237,19 +237,19 @@ impl Connection {
         audit.finish(&result);
 
         self.put(|out| match result {
-                Ok(replies) if replies.len() == ids.len() => {
-                    for (id, answer) in ids.into_iter().zip(replies) {
-                        put(out, &ServerFrame::Kv(id, Ok(answer)));
-                    }
+            Ok(replies) if replies.len() == ids.len() => {
+                for (id, answer) in ids.into_iter().zip(replies) {
+                    put(out, &ServerFrame::Kv(id, Ok(answer)));
                 }
-                other => {
-                    let err = other.err().unwrap_or_else(op::unexpected_reply);
-                    for id in ids {
-                        put(out, &ServerFrame::Kv(id, Err(err.clone())));
-                    }
+            }
+            other => {
+                let err = other.err().unwrap_or_else(op::unexpected_reply);
+                for id in ids {
+                    put(out, &ServerFrame::Kv(id, Err(err.clone())));
                 }
-            })
-            .await;
+            }
+        })
+        .await;
         drop(permits);
     }
 

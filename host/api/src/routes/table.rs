@@ -359,7 +359,8 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Get "/v1/policies/{slot}/decisions", VIEWER, Cluster, policies::decisions(),
         "this node's recent decisions and their inputs").params(&[RECENT]).shared(),
     route!(Get "/v1/policies/{slot}/logs", VIEWER, Cluster, policies::logs(),
-        "the recent traps and other failures of a slot's policies, from all nodes").params(&[LIMIT, AFTER_TIME]),
+        "the recent traps and other failures of a slot's policies, from all nodes").params(&[LIMIT, AFTER_TIME])
+        .shared(),
 
     route!(Get "/v1/plugins", VIEWER, Cluster, plugins::registry(),
         "list trusted publishers and registered plugins").params(&[CONSISTENCY]),

@@ -9,6 +9,8 @@ use quorate_types::{Digest, PolicyEpoch};
 /// A reference to the policy that is activated in a slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PolicyRef {
+    /// The slot's name. Empty for a default policy.
+    pub slot: String,
     /// The name, which also selects the native fallback.
     pub name: String,
     /// The component's digest.

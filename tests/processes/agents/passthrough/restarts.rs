@@ -13,7 +13,9 @@ use tokio::net::TcpStream;
 use super::lifecycle::open_stream;
 use super::mock::{Mock, Received};
 use super::{agents_of, entry_url, proxy_with, request, served};
-use crate::harness::{TIMEOUT, TestCluster, create_cluster, http, send_signal, until_async, write_file};
+use crate::harness::{
+    TIMEOUT, TestCluster, create_cluster, http, send_signal, until_async, write_file,
+};
 
 /// Servers whose drain outlasts any delay of the test.
 async fn cluster_of(nodes: u8) -> TestCluster {
@@ -164,7 +166,8 @@ async fn stopping_node_answers_a_late_request_on_an_idle_connection() {
 fn issue_token(cluster: &TestCluster, name: &str) {
     let created = cluster.run(&format!("token create {name} --role worker -o json"));
     // A note on standard error follows the document.
-    let created: Value = serde_json::from_str(created.lines().next().expect("a line")).expect("JSON");
+    let created: Value =
+        serde_json::from_str(created.lines().next().expect("a line")).expect("JSON");
 
     let token = created["token"].as_str().expect("a secret");
     let written = write_file(cluster.dir(), "token.new", token.as_bytes());

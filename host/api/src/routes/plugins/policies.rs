@@ -211,10 +211,14 @@ pub(crate) async fn decisions(
     })
 }
 
-/// All policies of one kind share a log, in which each line names its policy.
+/// All policies of one kind share a log, in which each line names its policy. A token that is limited
+/// to namespaces gets only the lines of its slot.
 pub(crate) async fn logs(input: &Input) -> ApiResult<Json<AgentLogs>> {
-    let (window, name) = (window(input)?, kind(input)?.name().to_owned());
-    Ok(Json(gather(input, window, POLICY_LOG_NAMESPACE.to_owned(), name).await?))
+    let window = window(input)?;
+    let kind = kind(input)?;
+
+    let name = if input.access.is_limited() { &input.segment } else { kind.name() };
+    Ok(Json(gather(input, window, POLICY_LOG_NAMESPACE.to_owned(), name.to_owned()).await?))
 }
 
 pub(crate) async fn canary(input: &Input) -> ApiResult<Json<CanaryReport>> {

@@ -14,7 +14,9 @@ use quorate_types::http::Exchange;
 use quorate_types::kv::key::check_namespace;
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::routing::CallHints;
-use quorate_types::stream_protocol::{CallOutput, ProxyAnswer, ProxyRequest, ServerFrame, WORK_PERMITS_MAX};
+use quorate_types::stream_protocol::{
+    CallOutput, ProxyAnswer, ProxyRequest, ServerFrame, WORK_PERMITS_MAX,
+};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{AgentId, RequestError};
 use tokio::sync::{Semaphore, oneshot};

@@ -110,7 +110,8 @@ impl Plugins {
             slot.fetch.candidate_backoff = Duration::ZERO;
         }
 
-        let active = active.map_or_else(|| default_policy(id.kind), |it| reference(id, it));
+        let active =
+            active.map_or_else(|| default_policy(id.kind), |it| reference(id.kind, &slot.name, it));
         let mut missing = Vec::new();
         if active.epoch != slot.versions.active.epoch {
             let PolicyRef { name: policy, epoch, .. } = &active;
@@ -123,7 +124,8 @@ impl Plugins {
         }
 
         // A missing candidate gets no calls, because they would only measure its fallback.
-        let mut candidate = slot.history(cx).and_then(|history| candidate(id, history));
+        let mut candidate =
+            slot.history(cx).and_then(|history| candidate(id.kind, &slot.name, history));
         if let Some(absent) = candidate.take_if(|one| !is_loaded(cx, &one.policy.digest)) {
             missing.push((Cause::Candidate(id), absent.policy.digest));
         }
@@ -238,10 +240,11 @@ fn is_registered(cx: &Ctx<'_>, agents: &Agents) -> bool {
     agents.node_incarnation().is_some_and(|own| record.is_some_and(|node| node.incarnation >= own))
 }
 
-fn reference(slot: PolicySlot, policy: &Policy) -> PolicyRef {
+fn reference(kind: PolicyKind, slot: &str, policy: &Policy) -> PolicyRef {
     let is_native = policy.digest == Digest::default();
     PolicyRef {
-        name: if is_native { default_policy(slot.kind).name } else { policy.name.clone() },
+        slot: slot.to_owned(),
+        name: if is_native { default_policy(kind).name } else { policy.name.clone() },
         digest: policy.digest,
         epoch: policy.epoch,
         config: policy.config.to_vec(),
@@ -251,7 +254,7 @@ fn reference(slot: PolicySlot, policy: &Policy) -> PolicyRef {
 
 /// The version that runs next to the active one: a canary, or the previous version while the new
 /// one soaks. If the limits compare the two, the previous version always keeps a control share.
-fn candidate(slot: PolicySlot, history: &SlotHistory) -> Option<SecondaryVersion> {
+fn candidate(kind: PolicyKind, slot: &str, history: &SlotHistory) -> Option<SecondaryVersion> {
     let rollout = history.rollout.as_ref()?;
     let control_ppm = if rollout.criteria().compare() { CONTROL_PPM } else { 0 };
     // The control share is the end of the key range, so the same keys stay on the previous version.
@@ -260,5 +263,5 @@ fn candidate(slot: PolicySlot, history: &SlotHistory) -> Option<SecondaryVersion
         Some(stage) => (&rollout.policy, 0..stage.share_ppm.min(new_up_to)),
         None => (history.before.as_ref()?, new_up_to..WHOLE_PPM),
     };
-    Some(SecondaryVersion { policy: reference(slot, policy), share })
+    Some(SecondaryVersion { policy: reference(kind, slot, policy), share })
 }

@@ -14,7 +14,7 @@ use quorate_policy::failure::FailurePolicy;
 use quorate_policy::{Balancer, Snapshot};
 use quorate_types::agent_log::POLICY_LOG_NAMESPACE;
 use quorate_types::plugin::PluginOrigin;
-use quorate_types::policy_slot::OnError;
+use quorate_types::policy_slot::{OnError, is_scoped};
 use quorate_types::{Digest, NodeId};
 use quorate_wasm::builtin::World;
 use quorate_wasm::conformance::{SmokeTestError, smoke_test, smoke_test_failure};
@@ -135,6 +135,17 @@ impl Policies {
         Arc::clone(counters.entry(policy.to_owned()).or_default())
     }
 
+    /// Keeps a policy's failures in the log of its kind. A scoped slot also has a log of its own,
+    /// for the tokens that may not read those of other slots.
+    fn reporter(&self, world: World, policy: &PolicyRef) -> impl Fn(&str) + use<> {
+        let writer = |name: &str| self.logs.writer(POLICY_LOG_NAMESPACE, name, &policy.name);
+        let mut logs = vec![writer(world.name())];
+        if is_scoped(&policy.slot) {
+            logs.push(writer(&policy.slot));
+        }
+        move |text| logs.iter().for_each(|log| log.keep(Level::Error, text))
+    }
+
     /// Instantiates a compiled policy, and returns whether it restored the state. The error says
     /// whether the policy is to blame.
     fn guard<W: PolicyWorld>(
@@ -145,7 +156,7 @@ impl Policies {
         seed: u64,
         policy_state: Option<&Snapshot>,
     ) -> Result<(Guarded<W>, bool), bool> {
-        let log = self.logs.writer(POLICY_LOG_NAMESPACE, world.name(), &policy.name);
+        let report = self.reporter(world, policy);
         let falls_back = policy.on_error == OnError::Fallback;
         let meanwhile = if falls_back { "using the native fallback" } else { "work waits" };
         let component = cache.get(&policy.digest);
@@ -153,13 +164,12 @@ impl Policies {
             .map(|component| instantiate(component, policy, seed, policy_state))
         {
             Some(Ok((guarded, restored))) => {
-                let guarded =
-                    guarded.reporting(move |fault| log.keep(Level::Error, &fault.to_string()));
+                let guarded = guarded.reporting(move |fault| report(&fault.to_string()));
                 return Ok((guarded.counting(self.counters_of(&policy.name)), restored));
             }
             Some(Err(error)) => {
                 tracing::warn!(policy = policy.name, %error, "cannot instantiate the policy; {meanwhile}");
-                log.keep(Level::Error, &quorate_types::text::error_chain(&error));
+                report(&quorate_types::text::error_chain(&error));
                 // Only a failure in the policy's own `open` counts against the policy.
                 matches!(error, OpenError::Open(_))
             }
