@@ -40,6 +40,12 @@ pub(crate) fn check_own(
 pub(crate) fn own_request(cx: &Ctx<'_>, mut request: Request) -> Result<Request, RequestError> {
     check_own(cx, |restriction| {
         claim(cx.config.node, restriction, &mut request);
+        // A listing of all namespaces shows the node's own, as it does for a limited token.
+        if let Request::Namespaces(query, _consistency) = &mut request
+            && query.only.is_empty()
+        {
+            query.only.clone_from(&restriction.namespaces);
+        }
         restriction.permits(cx.config.node, &request).map(drop)
     })?;
     Ok(request)

@@ -60,6 +60,10 @@ fn restricted_worker_serves_its_namespace_and_refuses_even_the_admin_anything_el
     until("the gossip key at the server", || machine.try_run("gossip get key -n team").ok());
 
     let foreign = machine.run("task submit -c echo --input private")["id"].take();
+    let listed = machine.at(&w, "namespace ls").expect("a listing")["namespaces"].take();
+    assert_eq!(listed.as_array().map(Vec::len), Some(1), "{listed}");
+    assert_eq!(listed[0]["name"], "team");
+
     let backup = machine.path("backup");
     for line in [
         "kv get app/key",
