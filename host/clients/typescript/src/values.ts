@@ -101,6 +101,8 @@ export interface RunSummary {
   pauses?: boolean;
   /** The time at which the run paused. Its state is then `retrying`, and its `error` says why. */
   paused?: number;
+  /** The time at which the run began to wait, while it does. */
+  suspended?: number;
   /** The step that has failed and has no result yet, with its tries in all attempts. */
   failing?: { step: string; tries: number; error: string };
   /** A graceful cancel, which has no `outcome` while it lasts. */

@@ -42,6 +42,13 @@ fn warning(journal: &[JournalEntry], note: &str) -> Option<String> {
     serde_json::from_slice(message).ok()
 }
 
+/// The last trace of a handler, for a wait that has no time of its own: one from below feature level
+/// 27, or one that no handler has begun.
+fn last_seen(journal: &[JournalEntry], last_lease: Option<Time>) -> Time {
+    let others = journal.iter().filter(|entry| !entry.is_early_signal());
+    others.map(|entry| entry.created).chain(last_lease).max().unwrap_or(Time::ZERO)
+}
+
 /// The signals that arrived before the task asked for them. A journal does not record reads, so a
 /// signal is known to be unread only if the handler has not run since.
 #[derive(Debug, Default, Serialize)]
@@ -54,17 +61,13 @@ struct UnaskedSignals {
 }
 
 impl UnaskedSignals {
-    /// `is_idle` says that the task is suspended, or has never run.
-    fn find(journal: &[JournalEntry], last_lease: Option<Time>, is_idle: bool) -> Self {
-        let is_unasked = JournalEntry::is_early_signal;
-        let others = journal.iter().filter(|entry| !is_unasked(entry));
-        let last_activity = others.map(|entry| entry.created).chain(last_lease).max();
-
+    /// The handler has not run after `idle_since`.
+    fn find(journal: &[JournalEntry], idle_since: Option<Time>) -> Self {
         let mut signals = Self::default();
-        for entry in journal.iter().filter(|entry| is_unasked(entry)) {
+        for entry in journal.iter().filter(|entry| entry.is_early_signal()) {
             if let Some(name) = entry.name.strip_prefix(note::UNREAD) {
                 signals.unread.push(name.to_owned());
-            } else if is_idle && last_activity.is_none_or(|last| last < entry.created) {
+            } else if idle_since.is_some_and(|since| since < entry.created) {
                 signals.unread.push(entry.name.clone());
             } else {
                 signals.early.push(entry.name.clone());
@@ -106,9 +109,12 @@ impl Session<'_> {
                 Err(error) => warn(format!("cannot list the unread signals: {error}")),
             }
         }
+        let suspended = found.run.as_ref().and_then(|run| run.suspended);
         let last_lease = response.why.history.decisions.last().map(|decision| decision.at);
         let is_idle = found.waiting.is_some() || task.attempts == 0;
-        let signals = UnaskedSignals::find(&journal, last_lease, is_idle);
+        let idle_since =
+            is_idle.then(|| suspended.unwrap_or_else(|| last_seen(&journal, last_lease)));
+        let signals = UnaskedSignals::find(&journal, idle_since);
 
         let mut first = 1;
         if u32::try_from(response.why.history.decisions.len()) == Ok(DECISIONS_MAX) {
@@ -236,12 +242,14 @@ mod tests {
             signal("Approval", 7, Some(7)),
         ];
 
-        let suspended = UnaskedSignals::find(&journal, Some(Time(5)), true);
+        assert_eq!(last_seen(&journal, Some(Time(5))), Time(6));
+        let suspended = UnaskedSignals::find(&journal, Some(Time(6)));
         assert_eq!(suspended.unread, ["Approval"]);
         assert_eq!(suspended.early, ["before"]);
 
-        for (lease, is_idle) in [(8, true), (5, false)] {
-            let woken = UnaskedSignals::find(&journal, Some(Time(lease)), is_idle);
+        // The handler may have read the signal, and then suspended on the older entry.
+        for idle_since in [Some(Time(8)), None] {
+            let woken = UnaskedSignals::find(&journal, idle_since);
             assert_eq!(woken.early, ["before", "Approval"]);
         }
     }

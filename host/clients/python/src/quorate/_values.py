@@ -178,7 +178,8 @@ class RunInfo:
     `pauses` tells whether its handler pauses on failure. `paused` is the time since which it is
     paused, if it is; the task's `state` is then `retrying`, and its `error` says why.
 
-    `stored_outside_steps` counts the stored events that no step emitted.
+    `stored_outside_steps` counts the stored events that no step emitted. `suspended` is the time at
+    which the run began to wait, while it does.
     """
 
     version: str | None
@@ -187,6 +188,7 @@ class RunInfo:
     failing: FailingStep | None
     cancel: CancelPhase | None
     stored_outside_steps: int
+    suspended: datetime | None = None
 
     @classmethod
     def _of(cls, task: dict[str, Any]) -> Self | None:
@@ -207,6 +209,7 @@ class RunInfo:
             failing=failing,
             cancel=cancel,
             stored_outside_steps=run.get("stored_outside_steps", 0),
+            suspended=from_microseconds(run["suspended"]) if run.get("suspended") else None,
         )
 
 

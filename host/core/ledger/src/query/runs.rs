@@ -18,6 +18,8 @@ pub(crate) fn run_view(shard: &Shard, task: &Task) -> Option<Box<RunView>> {
         let stream = shard.streams().get(&stream_of(task));
         view.stored_outside_steps = Some(stream.map_or(0, |it| it.stored_outside_steps(task.id)));
     }
+    let since = shard.journals().wait(task.id).and_then(|wait| wait.since);
+    view.suspended = since.map(|since| shard.clock().display(since));
     (view != RunView::default()).then(|| Box::new(view))
 }
 

@@ -132,6 +132,9 @@ pub struct RunView {
     /// The time since which the run is paused. Its state is then `retrying`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub paused: Option<Time>,
+    /// The time at which the handler suspended the run, while the run waits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub suspended: Option<Time>,
     /// The step that failed last, unless it has a result since.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failing: Option<FailingStep>,

@@ -162,7 +162,7 @@ impl Journals {
                 self.append_entry(entry, &mut cx.store.journal_blobs());
             }
             if let Ok(missing @ 1..) = u32::try_from(after.len()) {
-                self.start_wait(id, after, missing);
+                self.start_wait(id, after, missing, None);
             }
         }
 

@@ -190,6 +190,10 @@ pub(super) const fn inline_bytes(payload: &Payload) -> usize {
 pub(crate) struct Wait {
     pub(crate) task: TaskId,
     pub(crate) on: BTreeSet<String>,
+    /// The time at which the handler suspended the task. Absent for a wait that no handler has
+    /// begun, and below feature level 27.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) since: Option<Time>,
 }
 
 /// A record in a snapshot. A task's `Workflow` precedes its other records.
@@ -201,7 +205,17 @@ pub(crate) enum Record {
 }
 
 canonical!(JournalEntry { name, kind, seq, created, settled, value, error, timed_out, task, due });
-canonical!(Wait { task, on });
+impl Canonical for Wait {
+    fn write(&self, out: &mut HashWriter) {
+        let Self { task, on, since } = self;
+        task.write(out);
+        on.write(out);
+        // An absent time adds nothing, so the digest matches that of older feature levels.
+        if let Some(since) = since {
+            since.write(out);
+        }
+    }
+}
 
 impl Canonical for Parent {
     fn write(&self, out: &mut HashWriter) {

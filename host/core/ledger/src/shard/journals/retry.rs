@@ -125,7 +125,7 @@ impl Journals {
         let pending: BTreeSet<_> = pending.map(|entry| entry.name.clone()).collect();
         match u32::try_from(pending.len()).unwrap_or(u32::MAX) {
             0 => self.wake(cx, id, "retried by its owner"),
-            missing => self.start_wait(id, pending, missing),
+            missing => self.start_wait(id, pending, missing, None),
         }
     }
 }

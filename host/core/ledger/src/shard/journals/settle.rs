@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_types::run::CHILD_PERMANENT;
-use quorate_types::workflow::{EntryKind, JournalEntry};
-use quorate_types::{Payload, TaskDefinition, TaskId, TaskState};
+use quorate_types::workflow::{self, EntryKind, JournalEntry};
+use quorate_types::{Payload, TaskDefinition, TaskId, TaskState, Time};
 
 use super::records::{Entry, Record, Wait};
 use super::table::Journals;
@@ -115,10 +115,34 @@ impl Journals {
         true
     }
 
+    /// Records a wait, unless it is already met. Returns whether it did.
+    pub(super) fn suspend(
+        &mut self,
+        id: TaskId,
+        workflow::Wait { on, need }: workflow::Wait,
+        since: Option<Time>,
+    ) -> bool {
+        let count = |names: &BTreeSet<String>| u32::try_from(names.len()).unwrap_or(u32::MAX);
+        let mut on: BTreeSet<String> = on.into_iter().collect();
+        let all = count(&on);
+        on.retain(|name| self.entry(id, name).is_some_and(Entry::is_pending));
+        let missing = need.unwrap_or(all).saturating_sub(all - count(&on));
+        if missing > 0 {
+            self.start_wait(id, on, missing, since);
+        }
+        missing > 0
+    }
+
     /// Records the wait of a task that is suspended, or is about to be.
-    pub(super) fn start_wait(&mut self, task: TaskId, on: BTreeSet<String>, missing: u32) {
+    pub(super) fn start_wait(
+        &mut self,
+        task: TaskId,
+        on: BTreeSet<String>,
+        missing: u32,
+        since: Option<Time>,
+    ) {
         self.update(task, |workflow| workflow.missing = missing);
-        self.insert_wait(Arc::new(Wait { task, on }));
+        self.insert_wait(Arc::new(Wait { task, on, since }));
     }
 
     /// Queues a task if it is suspended.

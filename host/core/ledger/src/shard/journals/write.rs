@@ -344,7 +344,8 @@ impl Journals {
         let suspend = suspend.filter(|_wait| is_informed);
         let mut awaited = suspend.iter().flat_map(|wait| &wait.on);
         let is_backoff = awaited.any(|name| name.starts_with(note::RETRY));
-        let suspends = suspend.is_some_and(|wait| self.suspend(id, wait));
+        let since = (notes == Notes::All).then_some(cx.at.now);
+        let suspends = suspend.is_some_and(|wait| self.suspend(id, wait, since));
         if suspends {
             self.drop_notes(id, note::RUNNING, &mut cx.store.journal_blobs());
         }
@@ -449,19 +450,6 @@ impl Journals {
         let child = cx.create(submission, None, inherit);
         self.update(child, |workflow| workflow.parent = Some(parent));
         child
-    }
-
-    /// Records a wait, unless it is already met. Returns whether it did.
-    fn suspend(&mut self, id: TaskId, Wait { on, need }: Wait) -> bool {
-        let count = |names: &BTreeSet<String>| u32::try_from(names.len()).unwrap_or(u32::MAX);
-        let mut on: BTreeSet<String> = on.into_iter().collect();
-        let all = count(&on);
-        on.retain(|name| self.entry(id, name).is_some_and(Entry::is_pending));
-        let missing = need.unwrap_or(all).saturating_sub(all - count(&on));
-        if missing > 0 {
-            self.start_wait(id, on, missing);
-        }
-        missing > 0
     }
 }
 
