@@ -68,18 +68,21 @@ impl Kv {
         check_cap(namespace, what, Some(cap), amount(self.stored(namespace)).unwrap_or(0) + added)
     }
 
-    /// Checks that a namespace's blobs, those of its keys and of its tasks, may grow.
+    /// Checks that a namespace's blobs, those of its keys and of its tasks, may grow. They may exceed
+    /// the cap by `margin`.
     pub(crate) fn check_blob_cap(
         &self,
         namespace: &str,
         task_blobs: &BlobBytes,
+        margin: u64,
         growth: impl FnOnce() -> u64,
     ) -> Result<(), RequestError> {
         let cap = self.caps.of(namespace).blob_bytes;
         let Some(growth @ 1..) = cap.map(|_cap| growth()) else { return Ok(()) };
 
         let used = task_blobs.of(namespace) + self.blob_refs.bytes().of(namespace);
-        check_cap(namespace, "the bytes of blobs", cap, used.saturating_add(growth))
+        let wanted = used.saturating_add(growth).saturating_sub(margin);
+        check_cap(namespace, "the bytes of blobs", cap, wanted)
     }
 
     /// Checks that the state of a namespace's sessions may grow by this much.

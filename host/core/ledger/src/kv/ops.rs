@@ -62,7 +62,7 @@ impl Kv {
         self.check_space(namespace, before.as_deref(), &key, &value)?;
         let replaced = before.as_ref().map(|entry| &entry.record.value);
         let growth = || self.blob_refs.growth(namespace, &value, replaced);
-        self.check_blob_cap(namespace, &batch.task_blobs, growth)?;
+        self.check_blob_cap(namespace, &batch.task_blobs, 0, growth)?;
         let held = before.as_ref().and_then(|stored| stored.record.lease);
         if lease != held {
             self.check_attach(namespace, &key, lease)?;

@@ -95,7 +95,8 @@ impl Ctx<'_> {
         removed: impl IntoIterator<Item = &'a Payload>,
     ) -> Result<(), RequestError> {
         let blobs = self.store.blobs();
-        self.kv.check_blob_cap(namespace, blobs.bytes(), || blobs.growth(namespace, added, removed))
+        self.kv
+            .check_blob_cap(namespace, blobs.bytes(), 0, || blobs.growth(namespace, added, removed))
     }
 }
 

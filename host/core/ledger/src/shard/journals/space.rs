@@ -18,6 +18,10 @@ use super::table::Journals;
 use crate::shard::context::Ctx;
 use crate::shard::tasks::Tasks;
 
+/// The most by which the results that cannot wait may exceed a cap on blobs. It has space for many of
+/// the largest results, and stops a worker that only pretends to drain.
+const CAP_MARGIN_BYTES: u64 = 1 << 30;
+
 /// The rules that apply to a write.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::shard) enum Space {
@@ -60,6 +64,10 @@ impl Journals {
         };
         let capped = write.entries.iter().filter(is_capped).filter_map(payload_of);
         cx.check_blob_cap(namespace, capped, [])?;
+
+        let blobs = cx.store.blobs();
+        let growth = || blobs.growth(namespace, write.entries.iter().filter_map(payload_of), []);
+        cx.kv.check_blob_cap(namespace, blobs.bytes(), CAP_MARGIN_BYTES, growth)?;
 
         let mut added =
             write.entries.iter().filter(|new| self.entry(write.task, &new.name).is_none());

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
+use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::workflow::{EntryContent, NewEntry, Signal};
 use quorate_types::{Digest, Payload, Submission, TaskDefinition, TaskId, TaskState};
@@ -44,6 +45,20 @@ fn refer(run: &mut Run, way: u8, value: Payload, nonce: u64) -> Option<TaskId> {
 
 fn total<'a>(sizes: impl Iterator<Item = &'a u64>) -> u64 {
     BTreeSet::from_iter(sizes).into_iter().sum()
+}
+
+#[test]
+fn worker_that_keeps_draining_exceeds_the_cap_by_only_a_margin() {
+    let mut run = Run::new();
+    run.set_quota(|quota| quota.stored.blob_bytes = Some(CAP));
+    let lease = run.begin();
+
+    let is_recorded = |nth: &u64| {
+        let step = EntryContent::Step { result: Ok(blob(BLOB_BYTES_MAX - nth)), took_ms: 0 };
+        let write = adds(lease, [NewEntry::new(format!("step-{nth}"), step)]);
+        !matches!(run.outcome(ShardCommand::WriteWhileLeaving(write)), Outcome::Rejected(_))
+    };
+    assert_eq!((0..100).take_while(is_recorded).count(), 16);
 }
 
 proptest! {
