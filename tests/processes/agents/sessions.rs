@@ -135,6 +135,22 @@ async fn events_and_progress_outlast_a_wait_and_are_not_repeated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn resumed_task_shows_its_progress_from_before_the_wait() {
+    for cluster in [on_server().await, on_restricted_worker().await] {
+        let script = "step model progress halfway; signal go; emit resumed; await end";
+        let task = submit(&cluster, None, script).await;
+        until_async("the wait", async || {
+            cluster.client.task_with_workflow(task, Linearizable).await.ok()?.waiting
+        })
+        .await;
+
+        cluster.run(&format!("task signal {task} go --input yes"));
+        Reader::of(task).await_events(&cluster, &["resumed"]).await;
+        cluster.exits(&format!("task progress {task}"), 0, &["halfway"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn live_events_of_a_failed_try_or_step_are_dropped() {
     let cluster = on_restricted_worker().await;
     let script = "emit a; step model emit b, await one, drop, emit c, await two, fail; emit d; \

@@ -24,6 +24,8 @@ pub(super) enum Step {
     Run,
     RunAndRecord,
     Record,
+    /// Asks a hosted agent's node for a task's progress. This request has no key.
+    Progress,
 }
 
 impl Requests {
@@ -52,6 +54,9 @@ impl Requests {
         if finished == Step::Run {
             return self.finish(cx, id, result);
         }
+        if finished == Step::Progress {
+            return self.on_hosted_progress(cx, id, result);
+        }
         let Some(pending) = self.pending.get_mut(id) else { return };
         let Some(Request::Keyed(key, inner)) = pending.operation.as_request() else {
             unreachable!("request {id} has no key")
@@ -78,6 +83,7 @@ impl Requests {
                 pending.unrecorded = Some(Box::new(answer));
                 (Step::Record, home, Request::RecordKey(key, encoded.into()))
             }
+            (Step::Progress, Ok(_)) => unreachable!("the answer has been passed on"),
             (Step::CatchUp | Step::Claim, Ok(_)) => match route::target_of(cx, &inner) {
                 Ok(target) => next_step(cx, finished, (key, inner), (home, target)),
                 Err(error) => return self.finish(cx, id, reject(error)),

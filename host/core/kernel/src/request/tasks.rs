@@ -134,18 +134,20 @@ pub(super) fn explain(cx: &Ctx<'_>, task: TaskId) -> Answer {
     Ok(Reply::Explanation(Box::new(explanation)))
 }
 
-/// A hosted agent's node knows the task's progress, and the leader knows that of any other task.
+/// A hosted agent's node knows the task's progress, and the leader knows that of any other task. The
+/// leader also has the last report of a hosted task from before a wait.
 pub(super) fn progress(cx: &Ctx<'_>, task: TaskId) -> Plan {
-    let agent = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
+    let lease = cx.view.lease(task);
+    let agent = lease.as_ref().and_then(|lease| cx.view.agent(lease.agent));
+    // A worker node knows only its leases.
+    let may_have_waited = lease.is_some_and(|lease| lease.attempt > 1)
+        || cx.view.shard_of(task).is_some_and(|it| it.is_between_steps(task));
+
     let plan = Plan::run(move |requests, cx, id| requests.read_progress(cx, id, task));
     match (agent, cx.config.layout.group_of_task(task)) {
+        (_, Some(group)) if may_have_waited => plan.at(Target::Leader(group)),
         (Some(agent), _) if agent.reports_to_its_node() => plan.at(Target::Node(agent.spec.node)),
         (Some(_external), Some(group)) => plan.at(Target::Leader(group)),
-        (None, Some(group))
-            if cx.view.shard_of(task).is_some_and(|it| it.is_between_steps(task)) =>
-        {
-            plan.at(Target::Leader(group))
-        }
         (Some(_), None) | (None, _) => plan,
     }
 }

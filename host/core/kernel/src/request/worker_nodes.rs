@@ -8,12 +8,13 @@ use quorate_types::access::Joiner;
 use quorate_types::kv::{AGENT_KEY_PREFIX, KvOperation, Op};
 use quorate_types::member::NodeRequest;
 use quorate_types::service::{Consistency, OpKind, WorkerNodeRead};
-use quorate_types::{GroupId, NodeId, Request, RequestError, TaskId};
+use quorate_types::{GroupId, NodeId, Reply, Request, RequestError, TaskId};
 
 use super::pending::Origin;
 use super::plan::Plan;
 use super::{Requests, access, keyed};
 use crate::context::Ctx;
+use crate::frame::{OpResult, reply};
 use crate::message::{OutputRequest, PendingId, Target, ToAgents, ToStreams, ToWorkers};
 
 /// Rejects what a starting worker would answer from an empty state.
@@ -101,17 +102,23 @@ impl Requests {
                 pending.target = Target::Leader(group);
                 self.dispatch(cx, id);
             }
-            (Some(node), Some(_worker), _)
-                if node != cx.config.node && pending.target.group().is_some() =>
-            {
-                self.start_step(
-                    cx,
-                    (id, keyed::Step::Run),
-                    Target::Node(node),
-                    Request::Progress(task),
-                );
+            (Some(node), _, _) if pending.target.group().is_some() => {
+                let step = (id, keyed::Step::Progress);
+                self.start_step(cx, step, Target::Node(node), Request::Progress(task));
             }
             _ => cx.post(ToAgents::Progress(id, task)),
+        }
+    }
+
+    /// Takes the answer of a hosted agent's node. Until a resumed task reports again, the leader
+    /// answers with the report from before the wait.
+    pub(super) fn on_hosted_progress(&mut self, cx: &mut Ctx<'_>, id: PendingId, result: OpResult) {
+        let request = self.pending.get(id).and_then(|pending| pending.operation.as_request());
+        match request {
+            Some(&Request::Progress(task)) if result == reply(Reply::Progress(None)) => {
+                cx.post(ToStreams::Output(id, task, OutputRequest::ReadProgress));
+            }
+            Some(_) | None => self.finish(cx, id, result),
         }
     }
 }
