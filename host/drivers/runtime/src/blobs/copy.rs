@@ -4,6 +4,7 @@
 //! commits them together, and they share the sync of their folder.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -149,6 +150,23 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
 
         self.sync_folders(copied.iter().map(|digest| digest.0[0]).collect()).await?;
         Ok(copied)
+    }
+
+    /// Like [`Self::copy_from`], and calls `on_slow` if the copy is still running at `slow_at`.
+    pub(super) async fn copy_reporting(
+        &self,
+        peer: NodeId,
+        digests: &[Digest],
+        slow_at: RT::Instant,
+        on_slow: impl FnOnce(),
+    ) -> Result<Vec<Digest>, CopyError> {
+        let mut copy = pin!(self.copy_from(peer, digests));
+        if let Ok(copied) = RT::timeout_at(slow_at, &mut copy).await {
+            return copied;
+        }
+
+        on_slow();
+        copy.await
     }
 
     /// Makes the name of every stored blob durable, whichever task or process wrote it.

@@ -290,17 +290,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
 
     /// Copies the blobs that a peer has, and removes them from `wanted`.
     async fn copy(&mut self, peer: NodeId, wanted: &mut BTreeSet<Digest>) -> Result<(), CopyError> {
-        let started = now::<RT>();
+        // A blob that is fetched at once was never missing to an observer.
+        let slow_at = now::<RT>() + STEP_INTERVAL;
+        let blobs = self.blobs.clone();
         let digests: Vec<Digest> = wanted.iter().copied().collect();
         let mut left = digests.len();
         for batch in digests.chunks(BATCH_DIGESTS) {
             self.blobs.lock().runs.set_left(to_u64(left));
-            // A blob that is fetched at once was never missing to an observer.
-            if now::<RT>().saturating_duration_since(started) >= STEP_INTERVAL {
-                self.report(left);
-            }
-
-            let copied = self.blobs.copy_from(peer, batch).await;
+            let copied = blobs.copy_reporting(peer, batch, slow_at, || self.report(left)).await;
             self.blobs.lock().runs.set_left(0);
             for blob in copied? {
                 wanted.remove(&blob);

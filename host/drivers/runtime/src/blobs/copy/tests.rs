@@ -1,8 +1,10 @@
 //! Tests of copies of many blobs.
 
+use quorate_sim_runtime::SimRuntime;
 use quorate_storage::Blobs;
 
 use super::*;
+use crate::blobs::now;
 use crate::blobs::pull::tests::{BlobNodes, READER, content, run};
 
 const PEER: NodeId = NodeId(2);
@@ -75,5 +77,23 @@ fn worker_node_cannot_list_blobs() {
         fixture.node(PEER).set_members([PEER].into(), [READER].into());
         let listed = fixture.node(READER).lacking_of(PEER).await;
         assert!(matches!(listed, Err(CopyError::Silent)), "{listed:?}");
+    });
+}
+
+#[test]
+fn one_slow_batch_is_reported_while_it_runs() {
+    run(async |fixture| {
+        let reader = fixture.node(READER);
+        let is_reported = async |digest: Digest| {
+            let mut is_slow = false;
+            let slow_at = now::<SimRuntime>() + Duration::from_secs(1);
+            reader.copy_reporting(PEER, &[digest], slow_at, || is_slow = true).await.ok();
+            is_slow
+        };
+        assert!(!is_reported(fixture.store_local(&[PEER], &"small".into()).await).await);
+
+        let large = fixture.store_local(&[PEER], &content()).await;
+        fixture.stall(PEER, 10);
+        assert!(is_reported(large).await);
     });
 }

@@ -106,7 +106,7 @@ impl BlobNodes {
         self.0.lock().disks[&node].clone()
     }
 
-    fn stall(&self, node: NodeId, after_parts: u32) {
+    pub(in crate::blobs) fn stall(&self, node: NodeId, after_parts: u32) {
         self.0.lock().left.insert(node, after_parts);
     }
 
