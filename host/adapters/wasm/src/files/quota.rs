@@ -10,12 +10,16 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use walkdir::WalkDir;
 
 use super::store::{BLOCK_BYTES, Directory, FileError, Usage};
 
 /// Files and directories that an instance may add. A measurement visits each of them.
 const ENTRIES_MAX: u64 = 4_096;
+
+/// Measuring fewer files takes about as long as an agent's time slice.
+const ENTRIES_QUICK_MAX: u64 = 256;
 
 /// A measurement resolves each path from its root, so its cost grows with the depth.
 pub(super) const DEPTH_MAX: usize = 64;
@@ -133,6 +137,13 @@ impl Quota {
     }
 
     fn measure(&self) -> Result<Usage, FileError> {
+        if self.charged.entries < ENTRIES_QUICK_MAX {
+            return self.visit_files();
+        }
+        beside_other_agents(|| self.visit_files())
+    }
+
+    fn visit_files(&self) -> Result<Usage, FileError> {
         // Some file systems report new blocks late, so the length counts too.
         let usage_of = |it: &Metadata| Usage::of_entry(it.len().max(it.blocks() * 512));
         // The library's own error would show the node's path to the agent's callers.
@@ -156,5 +167,39 @@ impl Quota {
             }
         }
         Ok(used)
+    }
+}
+
+/// Runs blocking work, while another thread takes over the agents of this one. A stream's `write` is
+/// synchronous, so the work cannot be awaited instead.
+fn beside_other_agents<T>(work: impl FnOnce() -> T) -> T {
+    // Each waiting instance has a thread. Together, they must not take more than one core.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+
+    let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
+    if !matches!(flavor, Ok(RuntimeFlavor::MultiThread)) {
+        return work();
+    }
+    tokio::task::block_in_place(|| {
+        let _turn = ONE_AT_A_TIME.lock();
+        work()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_agents_run_during_a_long_measurement() {
+        let measuring = tokio::spawn(async {
+            let (sender, receiver) = channel();
+            tokio::spawn(async move { sender.send(()) });
+            beside_other_agents(|| receiver.recv_timeout(Duration::from_secs(60)))
+        });
+        assert_eq!(measuring.await.expect("no panic"), Ok(()));
     }
 }
