@@ -11,6 +11,10 @@ import { segment, type Transport } from "./transport.js";
 const LOCK_WAIT_MS = 60_000;
 // The time beyond a lock's timeout in which a node may still report it, and revoke the lease.
 const LOCK_GRACE_MS = 500;
+// The longest TTL that is granted without an idempotency key. A shard keeps each key for minutes,
+// which would limit the rate of locks. Without a key, a retry can leave a spare lease that holds
+// nothing, but counts towards the limits on leases until it expires.
+const UNKEYED_TTL_MS_MAX = 60_000;
 const KEPT = { term_ms: "number" } as const;
 
 /** A lease. Keys that are attached to it are deleted when it ends. */
@@ -33,9 +37,11 @@ export class Lease {
   ): Promise<Lease> {
     const ttlMs = duration("ttlMs", ttl) ?? 10_000;
     const shape = { lease: "string" } as const;
+    const once = ttlMs > UNKEYED_TTL_MS_MAX;
+
     const sent = performance.now();
     const granted = await http.json<{ lease: string }>(
-      { method: "POST", path: "/v1/leases", query: http.scope(), once: true, shape, signal },
+      { method: "POST", path: "/v1/leases", query: http.scope(), once, shape, signal },
       { segment: key.split("/")[0], ttl_ms: ttlMs },
     );
     const lease = new Lease(granted.lease, http, ttlMs, sent + ttlMs);

@@ -18,6 +18,10 @@ from ._values import shaped
 _LOCK_WAIT = 60.0
 # Seconds beyond its `timeout` that a waiter gives a node to answer, and then to revoke the lease.
 _SLACK = 0.5
+# The longest TTL, in seconds, that is granted without an idempotency key. A shard keeps each key
+# for minutes, which would limit the rate of locks. Without a key, a retry can leave a spare lease
+# that holds nothing, but counts towards the limits on leases until it expires.
+_UNKEYED_TTL_MAX = 60.0
 
 
 class Lease:
@@ -51,9 +55,12 @@ class Lock:
 async def lease(http: Transport, key: str, ttl: Duration) -> AsyncIterator[Lease]:
     ttl = seconds("ttl", ttl)
     body = {"segment": key.partition("/")[0], "ttl_ms": milliseconds("ttl", ttl)}
-    sent, query = time.monotonic(), {"namespace": http.namespace}
+    query = {"namespace": http.namespace}
+    needs_key = ttl > _UNKEYED_TTL_MAX
+
+    sent = time.monotonic()
     granted = await http.json(
-        "POST", "/v1/leases", partial(shaped, lease=str), body, query=query, once=True
+        "POST", "/v1/leases", partial(shaped, lease=str), body, query=query, once=needs_key
     )
     held = Lease(granted["lease"], sent + ttl)
     keeper = asyncio.create_task(_keep_alive(http, held, ttl))

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 
 import { NotFoundError } from "quorate";
 
-import { next, patient, problem, range, scenario, until } from "./support.js";
+import { buffered, next, patient, problem, range, scenario, until } from "./support.js";
 
 const stateOf = ({ key, values }) => [key, ...values.map(({ text }) => text).sort()];
 
@@ -133,4 +133,43 @@ scenario("a lock works with a node that cannot keep a waiter's place", async ({ 
       response.writeHead(400).end(JSON.stringify(problem("invalid", 400))),
   );
   assert.ok(await client.withLock("old/a", ({ token }) => token));
+});
+
+/** A proxy that loses the answer to the first grant, and adds that lease to `lost`. */
+async function losingFirstGrant(proxy) {
+  const lost = [];
+  const { client } = await proxy(async (request, response, body) => {
+    if (lost.length > 0) return false;
+    lost.push(JSON.parse((await buffered(request, body)).text).lease);
+    return response.destroy();
+  });
+  return { client, lost };
+}
+
+scenario("leases and locks do not use up a namespace's idempotency keys", async ({ client }) => {
+  await client.setQuota("few", { stored: { idempotency_keys: 5 } });
+  for (const n of range(10)) {
+    const lease = await client.lease("a", { ttlMs: 60_000 });
+    await lease.release();
+    assert.equal(await client.withLock("a/lock", () => n, { ttlMs: 60_000 }), n);
+  }
+});
+
+scenario("the spare lease of a lost answer holds nothing", async ({ proxy }) => {
+  const { client, lost } = await losingFirstGrant(proxy);
+  const options = { ...patient, ttlMs: 60_000 };
+  const lock = await client.lock("a/lock", options);
+  await lock.release();
+  assert.notDeepEqual([lock.lease.id], lost);
+
+  const successor = await client.lock("a/lock", options);
+  await successor.release();
+  assert.ok(successor.token > lock.token);
+});
+
+scenario("a long lease is granted once", async ({ proxy }) => {
+  const { client, lost } = await losingFirstGrant(proxy);
+  const lease = await client.lease("a", { ttlMs: 61_000 });
+  await lease.release();
+  assert.deepEqual([lease.id], lost);
 });
