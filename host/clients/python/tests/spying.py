@@ -28,4 +28,5 @@ def spy_on_requests(test: unittest.TestCase) -> list[Sent]:
     # A slow machine must not add repeats to the count.
     test.enterContext(mock.patch("aiohttp.helpers.TimeoutHandle.start", return_value=None))
     test.enterContext(mock.patch("quorate._transport._STREAM_HEAD_WAIT", WAIT))
+    test.enterContext(mock.patch("quorate._wait_lanes._GREETING_WAIT", WAIT))
     return sent

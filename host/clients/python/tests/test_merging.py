@@ -42,7 +42,7 @@ class Request:
     node: int
     http: web.BaseRequest
     body: Any
-    response: asyncio.Future[web.Response]
+    response: asyncio.Future[web.StreamResponse]
 
     @property
     def keys(self) -> list[str]:
@@ -77,7 +77,7 @@ class Case(unittest.IsolatedAsyncioTestCase):
     async def serve(self, node: int) -> str:
         loop = asyncio.get_running_loop()
 
-        async def handle(http: web.BaseRequest) -> web.Response:
+        async def handle(http: web.BaseRequest) -> web.StreamResponse:
             body = json.loads(await http.read() or b"null")
             request = Request(node, http, body, loop.create_future())
             self.requests.put_nowait(request)

@@ -7,12 +7,13 @@ from unittest import mock
 
 from aiohttp import web
 from spying import spy_on_requests
-from test_merging import Case, problem
+from test_merging import Case, Request, problem
 from waiting import WAIT
 
 from quorate import (
     NotFoundError,
     QuorateError,
+    Task,
     TaskFailedError,
     TimedOutError,
     UnavailableError,
@@ -36,8 +37,12 @@ def failed(id, kind):
     return "failed", {"id": id, "problem": problem(kind)}
 
 
+def encoded(*events: tuple[str, object]) -> str:
+    return "".join(f"event: {name}\ndata: {json.dumps(data)}\n\n" for name, data in events)
+
+
 def stream(request, *events):
-    text = "".join(f"event: {name}\ndata: {json.dumps(data)}\n\n" for name, data in events)
+    text = encoded(*events)
     request.response.set_result(web.Response(text=text, content_type="text/event-stream"))
 
 
@@ -149,6 +154,66 @@ class SharedWaits(Case):
 
         await self.complete()
         self.assertEqual((await caller).text, IDS[0])
+
+
+class BufferingProxy(Case):
+    """The tests send the headers of a response ahead of its body."""
+
+    def wait(self, *ids: str) -> list[asyncio.Task[Task]]:
+        return [asyncio.create_task(self.client.wait(id)) for id in ids]
+
+    async def send_headers(self) -> tuple[Request, web.StreamResponse]:
+        request = await self.next()
+        response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+        await response.prepare(request.http)
+        return request, response
+
+    async def asyncSetUp(self) -> None:
+        await super().asyncSetUp()
+        self.enterContext(mock.patch("quorate._transport._STREAM_HEAD_WAIT", WAIT))
+
+    async def test_requests_are_short_while_a_proxy_is_known_to_buffer(self) -> None:
+        first, second, third = self.wait(*IDS[:3])
+        await self.send_headers()
+
+        # The node is not at fault, so the client stays with it.
+        short = await self.next()
+        self.assertEqual((short.node, short.body), (0, {"ids": IDS[:3], "wait_ms": 250}))
+        stream(short, ended(IDS[0]))
+        await first
+
+        short = await self.next()
+        self.assertEqual(short.body, {"ids": IDS[1:3], "wait_ms": 250})
+        stream(short, ended(IDS[1]))
+        await second
+
+        lone = await self.next()
+        self.assertEqual(lone.body, {"ids": [IDS[2]], "wait_ms": 20_000})
+        stream(lone, ended(IDS[2]))
+        await third
+
+    async def test_long_requests_are_tried_again_later(self) -> None:
+        self.enterContext(mock.patch("quorate._feature._RETRY_AFTER", 0))
+        callers = self.wait(*IDS[:2])
+        await self.send_headers()
+
+        trial = await self.next()
+        self.assertEqual(trial.body["wait_ms"], 30_000)
+        stream(trial, *map(ended, IDS[:2]))
+        await asyncio.gather(*callers)
+
+    async def test_greeting_keeps_the_requests_long(self) -> None:
+        self.enterContext(mock.patch.object(_wait_lanes, "_GREETING_WAIT", 0))
+        first, *others = self.wait(*IDS[:3])
+        request, response = await self.send_headers()
+        await response.write(f":\n\n{encoded(ended(IDS[0]))}".encode())
+        await first
+        request.response.set_result(response)
+
+        repeat = await self.next()
+        self.assertEqual(repeat.body, {"ids": IDS[1:3], "wait_ms": 30_000})
+        stream(repeat, *map(ended, IDS[1:3]))
+        await asyncio.gather(*others)
 
 
 class RealCluster(unittest.IsolatedAsyncioTestCase):

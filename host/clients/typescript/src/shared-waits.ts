@@ -5,13 +5,17 @@
  * the first free lane takes all waits that have none. The last lanes have ever shorter requests, so
  * one is always about to be free. A lane whose request expires also takes over the waits of the
  * lanes after it, so long waits gather in one long request.
+ *
+ * A proxy that buffers a response holds back each task's event until the request ends. A node starts
+ * its response with a comment, so the lack of that comment reveals the proxy. Requests for several
+ * tasks are then kept short.
  */
 
 import { QuorateError } from "./errors.js";
 import { Feature } from "./feature.js";
 import { copyOf, fromProblem, isTransient, type Problem } from "./problems.js";
 import type { Shape } from "./shape.js";
-import { STREAM_END_MS, type Transport } from "./transport.js";
+import { BufferedError, STREAM_END_MS, type Transport } from "./transport.js";
 import type { Task } from "./values.js";
 import { type Wait, WaitGroup, type WaitOutcome } from "./wait-group.js";
 
@@ -20,6 +24,12 @@ const LANE_WAITS_MS = [...Array<number>(8).fill(30_000), 8_000, 2_000, 500, 120,
 const IDS_MAX = 10_000;
 // A repeated request is short, because a proxy may hold back the response until it is complete.
 const REPEAT_WAIT_MS = 1_000;
+// The time after the headers by which a node's first comment is due.
+const GREETING_MS = 500;
+// The time for which a proxy that buffers may hold back one task's event for the other tasks.
+const BUFFERED_WAIT_MS = 250;
+// A request for one task ends with that task, so it only has to end before it counts as silent.
+const BUFFERED_LONE_WAIT_MS = 20_000;
 const RETRY_PAUSE_MS = 100;
 // One malformed id would fail the request of all others.
 const TASK_ID = /^t[\da-f]{16}$/;
@@ -32,6 +42,8 @@ const EVENTS: Record<string, Shape> = {
 
 export class SharedWaits {
   readonly #route = new Feature();
+  // Unusable for a while after a proxy has buffered a response.
+  readonly #streaming = new Feature();
   readonly #lanes: (WaitGroup | undefined)[] = [];
   readonly #unsent = new WaitGroup();
   readonly #paused = new WaitGroup();
@@ -94,7 +106,12 @@ export class SharedWaits {
       if (isEarly) group.waits().forEach((wait) => this.#retryElsewhere(wait));
       else if (group.size > 0) this.#onExpired(lane, group);
     } catch (error) {
-      if (group.size > 0) this.#onRequestFailed(group, error);
+      if (error instanceof BufferedError) {
+        this.#streaming.onRefused();
+        this.#unsent.take(group.waits());
+      } else if (group.size > 0) {
+        this.#onRequestFailed(group, error);
+      }
     } finally {
       clearTimeout(timer);
       this.#lanes[lane] = undefined;
@@ -102,12 +119,17 @@ export class SharedWaits {
     }
   }
 
-  async #request(group: WaitGroup, waitMs: number, signal: AbortSignal): Promise<void> {
+  async #request(group: WaitGroup, laneMs: number, signal: AbortSignal): Promise<void> {
+    const isBuffered = !this.#streaming.isUsable;
+    const bufferedMs = group.size === 1 ? BUFFERED_LONE_WAIT_MS : BUFFERED_WAIT_MS;
+    const waitMs = isBuffered ? Math.min(laneMs, bufferedMs) : laneMs;
+    const greetingMs = isBuffered ? undefined : GREETING_MS;
+
     const body = (isRepeat: boolean) => ({
       ids: group.ids(),
       wait_ms: isRepeat ? Math.min(waitMs, REPEAT_WAIT_MS) : waitMs,
     });
-    const options = { shapes: EVENTS, signal, body, isFinite: true, untraced: true };
+    const options = { shapes: EVENTS, signal, body, greetingMs, isFinite: true, untraced: true };
 
     for await (const { name, data } of this.http.events("/v1/tasks:wait", {}, options)) {
       if (name === "task") {

@@ -100,9 +100,14 @@ export interface EventOptions {
   patient?: boolean;
   /** Ends with the first response that is complete. */
   isFinite?: boolean;
+  /** Throws `BufferedError` if a body has not started this long after its headers. */
+  greetingMs?: number;
   /** Ends with this event. It is yielded once the response has ended, which frees the connection. */
   isLast?(event: ServerEvent): boolean;
 }
+
+/** A response's headers have arrived without the comment that the node sent with them. */
+export class BufferedError extends Error {}
 
 /** The node, the token and the CA of one attempt. */
 interface Target {
@@ -335,7 +340,7 @@ export class Transport {
   async *events(
     path: string,
     query: Query,
-    { shapes, signal, body, untraced, patient, isFinite, isLast }: EventOptions,
+    { shapes, signal, body, untraced, patient, isFinite, greetingMs, isLast }: EventOptions,
   ): AsyncGenerator<ServerEvent, void> {
     for (let failures = 1, served = 0; ; failures++) {
       const node = this.nodes.preferred;
@@ -348,12 +353,17 @@ export class Transport {
       const trip = this.#start(target, request, headersOf(request), limitMs);
       let error: QuorateError;
       let last: ServerEvent | undefined;
+      // Set only between the headers and the start of the body.
+      let greetingDueMs: number | undefined;
+      const silenceMs = (): number => (last ? STREAM_END_MS : (greetingDueMs ?? STREAM_SILENCE_MS));
       try {
         await expectType(trip, await this.#success(trip, node), EVENT_STREAM);
         trip.limit();
         this.#onAccepted();
         yield { name: "open", id: "", data: undefined };
-        for await (const event of trip.events(() => (last ? STREAM_END_MS : STREAM_SILENCE_MS))) {
+        greetingDueMs = greetingMs;
+        for await (const event of trip.events(silenceMs)) {
+          greetingDueMs = undefined;
           if (last) break;
           const shape = event && shapes[event.name];
           if (shape && !hasShape(event.data, shape)) {
@@ -370,6 +380,7 @@ export class Transport {
       } catch (cause) {
         signal?.throwIfAborted();
         if (last) return void (yield last);
+        if (greetingDueMs !== undefined && trip.timedOut) throw new BufferedError();
         error = this.#classify(cause, trip, target, failures);
       } finally {
         trip.abandon();

@@ -1,5 +1,6 @@
 """Parses server-sent events."""
 
+import asyncio
 import json
 from collections.abc import AsyncGenerator, Callable
 from typing import Any, TypeVar
@@ -11,6 +12,21 @@ from ._errors import MALFORMED, foreign, from_problem
 T = TypeVar("T")
 
 CONTENT_TYPE = "text/event-stream"
+
+
+class BufferedError(Exception):
+    """A response's headers have arrived without the comment that the node sent with them."""
+
+
+def expect_greeting(body: aiohttp.StreamReader, seconds: float) -> None:
+    """Makes reads raise `BufferedError` unless the body starts within `seconds`."""
+
+    def check() -> None:
+        # The event loop reads its sockets before it runs timers, so its own stall is not blamed.
+        if not body.is_eof() and body.total_bytes == 0:
+            body.set_exception(BufferedError())
+
+    asyncio.get_running_loop().call_later(seconds, check)
 
 
 async def split(body: aiohttp.StreamReader) -> AsyncGenerator[bytes, None]:

@@ -398,6 +398,7 @@ class Transport:
         ends: bool = False,
         body: Callable[[], object] | None = None,
         final: Container[int | None] = (),
+        greeting_wait: float | None = None,
     ) -> AsyncGenerator[T, None]:
         """Yields what `parse` makes of each server-sent event's name, id and data, except `None`.
 
@@ -405,6 +406,8 @@ class Transport:
         no node has served the stream for the timeout, unless it is `patient` by then. A stream that
         `ends` is resumed only if it was cut short. With `body`, each attempt posts what that
         function returns. A status in `final` is not retried, even from a proxy.
+
+        Raises `BufferedError` if a body has not started `greeting_wait` seconds after its headers.
         """
         failures, served = 0, time.monotonic()
         limits = aiohttp.ClientTimeout(sock_connect=_CONNECT_TIMEOUT, sock_read=_STREAM_SILENCE)
@@ -429,6 +432,8 @@ class Transport:
                         raise (from_response if is_error else foreign)(response.status, answer)
                 self.on_accepted()
                 async with response:
+                    if greeting_wait is not None:
+                        _sse.expect_greeting(response.content, greeting_wait)
                     if (item := parse(CONNECTED, "", None)) is not None:
                         yield item
                     async for event in _sse.split(response.content):

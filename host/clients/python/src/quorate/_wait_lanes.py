@@ -4,6 +4,10 @@ An open request cannot take further ids. So new waits gather in a pool, and the 
 sends the whole pool. The later lanes hold their requests only briefly, so a new wait starts soon.
 A request that expires returns its waits to the pool along with those of all later lanes, so long
 waits gather in the long requests.
+
+A proxy that buffers a response holds back each task's event until the request ends. A node starts
+its response with a comment, so the lack of that comment reveals the proxy. Requests for several
+tasks are then kept short.
 """
 
 import asyncio
@@ -18,6 +22,7 @@ from typing import Any
 
 from ._errors import QuorateError, from_problem
 from ._feature import REFUSALS, Feature
+from ._sse import BufferedError
 from ._transport import Transport
 from ._values import Task, shaped
 
@@ -25,6 +30,12 @@ from ._values import Task, shaped
 _LANE_WAITS = (30.0,) * 8 + (8.0, 2.0, 0.5, 0.12, 0.03, 0.01)
 # A repeat ends before the client gives up on its headers, so it also passes a proxy that buffers.
 _REPEAT_WAIT_MAX = 1.0
+# Seconds after the headers by which a node's first comment is due.
+_GREETING_WAIT = 0.5
+# The seconds for which a proxy that buffers may hold back one task's event for the other tasks.
+_BUFFERED_WAIT_MAX = 0.25
+# A request for one task ends with that task, so it only has to end before it counts as silent.
+_BUFFERED_LONE_WAIT_MAX = 20.0
 # The API's limit on a request. Further waits stay in the pool for the next free lane.
 _IDS_MAX = 10_000
 _RETRY_PAUSE = 0.25
@@ -64,9 +75,12 @@ class _Request:
 class WaitLanes:
     """The waits of one event loop. Calls `on_idle` when it has no wait and no request left."""
 
-    def __init__(self, http: Transport, route: Feature, on_idle: Callable[[], object]) -> None:
+    def __init__(
+        self, http: Transport, route: Feature, streaming: Feature, on_idle: Callable[[], object]
+    ) -> None:
         self._http = http
         self._route = route
+        self._streaming = streaming
         self._on_idle = on_idle
         self._loop = asyncio.get_running_loop()
         self._callers = 0
@@ -147,6 +161,14 @@ class WaitLanes:
         self._report_if_idle()
 
     async def _send(self, request: _Request, seconds: float) -> None:
+        greeting_wait = None
+        if self._streaming.is_usable:
+            greeting_wait = _GREETING_WAIT
+        elif len(request.waits) == 1:
+            seconds = min(seconds, _BUFFERED_LONE_WAIT_MAX)
+        else:
+            seconds = min(seconds, _BUFFERED_WAIT_MAX)
+
         attempts = itertools.count()
         node = self._http.preferred
 
@@ -161,14 +183,24 @@ class WaitLanes:
 
         earliest_repeat = self._loop.time() + min(seconds, _RETRY_PAUSE)
         events = self._http.events(
-            "/v1/tasks:wait", {}, _answer, body=body, ends=True, final=REFUSALS
+            "/v1/tasks:wait",
+            {},
+            _answer,
+            body=body,
+            ends=True,
+            final=REFUSALS,
+            greeting_wait=greeting_wait,
         )
-        async with aclosing(events):
-            async for id, outcome in events:
-                if isinstance(outcome, QuorateError) and outcome.transient:
-                    self._http.leave(node)
-                for wait in request.take(id):
-                    self._settle(wait, outcome)
+        try:
+            async with aclosing(events):
+                async for id, outcome in events:
+                    if isinstance(outcome, QuorateError) and outcome.transient:
+                        self._http.leave(node)
+                    for wait in request.take(id):
+                        self._settle(wait, outcome)
+        except BufferedError:
+            # The waits return to the pool, as if the request had expired.
+            self._streaming.on_refused()
 
         # A node that is shutting down ends every request at once.
         if request.waits:

@@ -21,6 +21,8 @@ class Waits:
     def __init__(self, http: Transport) -> None:
         self._http = http
         self._shared_route = Feature()
+        # Unusable for a while after a proxy has buffered a response.
+        self._streaming = Feature()
         # Futures belong to one event loop.
         self._lanes: dict[asyncio.AbstractEventLoop, WaitLanes] = {}
         self._watches = 0
@@ -49,7 +51,7 @@ class Waits:
         loop = asyncio.get_running_loop()
         if loop not in self._lanes:
             forget = partial(self._lanes.pop, loop)
-            self._lanes[loop] = WaitLanes(self._http, self._shared_route, forget)
+            self._lanes[loop] = WaitLanes(self._http, self._shared_route, self._streaming, forget)
         return await self._lanes[loop].wait(id)
 
     async def _watch(self, path: str) -> Task:

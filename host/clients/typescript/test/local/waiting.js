@@ -13,10 +13,12 @@ const event = (name, data) => `event: ${name}\ndata: ${JSON.stringify(data)}\n\n
 const ended = (id) => event("task", { id, task: { id, state: "completed" } });
 
 /** Stands in for a node, and leaves each wait open for the test to answer. */
-async function heldWaits(proxy) {
+async function heldWaits(proxy, { buffers = false } = {}) {
   const requests = [];
   const { client } = await proxy((_request, response, body) => {
-    response.writeHead(200, { "content-type": "text/event-stream" }).flushHeaders();
+    response.writeHead(200, { "content-type": "text/event-stream" });
+    if (buffers) response.flushHeaders();
+    else response.write(":\n\n");
     return requests.push({ ...JSON.parse(body), response });
   });
   return { client, requests, nth: (n) => until(() => requests[n]) };
@@ -98,6 +100,37 @@ scenario("a proxy that buffers does not tie one wait to another", async ({ clien
   });
   const ids = await client.submitMany("unserved", range(2));
   const waits = ids.map((id) => relay.client.wait(id));
+  for (const [n, id] of ids.entries()) {
+    await client.cancel(id);
+    assert.equal((await waits[n]).state, "cancelled");
+  }
+});
+
+scenario("requests are short while a proxy is known to buffer bodies", async ({ proxy }) => {
+  const { client, nth } = await heldWaits(proxy, { buffers: true });
+  const ids = range(3).map(idOf);
+  const waits = ids.map((id) => client.wait(id));
+  assert.equal((await nth(0)).wait_ms, 30_000);
+
+  // The last request has only one task, and so delays no other.
+  for (const [n, waitMs] of [250, 250, 20_000].entries()) {
+    const request = await nth(n + 1);
+    assert.deepEqual([request.ids, request.wait_ms], [ids.slice(n), waitMs]);
+    request.response.end(ended(ids[n]));
+    await waits[n];
+  }
+});
+
+scenario("a wait ends ahead of others behind a proxy that buffers bodies", async ({ client, proxy }) => {
+  const relay = await proxy(async (request, response, body) => {
+    response.writeHead(200, { "content-type": "text/event-stream" }).flushHeaders();
+    const { ids, wait_ms } = JSON.parse(body);
+    // The test never lets a long request expire. A repeat after a timeout takes a second.
+    const isHeld = ids.length > 1 && wait_ms >= 1_000;
+    return isHeld || response.end((await buffered(request, body)).text);
+  });
+  const ids = await client.submitMany("unserved", range(2));
+  const waits = ids.map((id) => relay.client.wait(id, patient));
   for (const [n, id] of ids.entries()) {
     await client.cancel(id);
     assert.equal((await waits[n]).state, "cancelled");
