@@ -47,14 +47,14 @@ class Example:
         """Starts a cluster that allows `origin`, and returns the environment of its clients."""
         raise NotImplementedError
 
-    def _restart(self, name, arguments, **env):
+    def _restart(self, name, arguments, program=sys.executable, **env):
         if old := self._processes.get(name):
             old.kill()
             old.wait()
 
         with self._output.open("a") as output:
             process = subprocess.Popen(
-                [sys.executable, *arguments],
+                [program, *arguments],
                 cwd=self.folder,
                 env=self._env | env,
                 stdout=output,
