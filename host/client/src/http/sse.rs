@@ -110,13 +110,20 @@ impl Frames {
             if let Some(frame) = self.ready.pop_front() {
                 return Ok(frame);
             }
-            let chunk = tokio::time::timeout(SILENCE_MAX, self.response.chunk()).await;
-            self.is_complete = matches!(chunk, Ok(Ok(None)));
-            let Ok(Ok(Some(bytes))) = chunk else { return Err(SseError::Lost) };
-            let mut frames = Vec::new();
-            self.parser.push(&bytes, &mut frames)?;
-            self.ready.extend(frames);
+            self.read().await?;
         }
+    }
+
+    /// Waits for more of the response, which may be only a comment. Cancellation safe.
+    pub(crate) async fn read(&mut self) -> Result<(), SseError> {
+        let chunk = tokio::time::timeout(SILENCE_MAX, self.response.chunk()).await;
+        self.is_complete = matches!(chunk, Ok(Ok(None)));
+        let Ok(Ok(Some(bytes))) = chunk else { return Err(SseError::Lost) };
+
+        let mut frames = Vec::new();
+        self.parser.push(&bytes, &mut frames)?;
+        self.ready.extend(frames);
+        Ok(())
     }
 }
 

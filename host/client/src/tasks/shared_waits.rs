@@ -17,7 +17,7 @@ use quorate_types::view::TaskView;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::client::Client;
 use crate::http::retry::HttpRequest;
@@ -31,6 +31,14 @@ const TASKS_MAX: usize = 10_000;
 const UNSHARED_MAX: usize = 8;
 /// The least time between two requests for a task, unless its lane is shorter.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// A node sends a comment right after the headers. If it is this late, a proxy buffers the body.
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Such a proxy holds a task's event back until the request ends, so requests are kept this short.
+const BUFFERED_WAIT_MS: u64 = 250;
+/// A request for one task ends with that task. It only must not be taken for a lost connection.
+const BUFFERED_SINGLE_WAIT_MS: u64 = 20_000;
+/// The time after which a long request is tried again.
+const BUFFERED_PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Deserialize)]
 struct Waited {
@@ -47,6 +55,8 @@ struct Table {
     unsent: Waiters,
     /// The waiters of each lane that is in use.
     lanes: BTreeMap<usize, Waiters>,
+    /// The time until which a proxy is assumed to buffer responses.
+    buffered_until: Option<Instant>,
 }
 
 impl Table {
@@ -134,19 +144,41 @@ impl Lane {
     async fn request(&self, ids: BTreeSet<TaskId>) -> Option<()> {
         let repeat_from =
             Instant::now() + RETRY_PAUSE.min(Duration::from_millis(LANES[self.number]));
-        let body = json!({ "ids": ids, "wait_ms": LANES[self.number] });
+        let buffered_until = self.client.0.waits.lock().buffered_until;
+        let is_buffered = buffered_until.is_some_and(|until| Instant::now() < until);
+        let wait_ms = match (is_buffered, ids.len()) {
+            (false, _) => LANES[self.number],
+            (true, 1) => LANES[self.number].min(BUFFERED_SINGLE_WAIT_MS),
+            (true, _) => LANES[self.number].min(BUFFERED_WAIT_MS),
+        };
+
+        let body = json!({ "ids": ids, "wait_ms": wait_ms });
         let request = HttpRequest::post(&["v1", "tasks:wait"]).json(&body).ok()?;
         let mut frames = Frames::of(self.client.send_for_headers(request).await.ok()?.response);
 
+        let mut is_open = true;
+        if !is_buffered {
+            match timeout(FIRST_BYTE_TIMEOUT, frames.read()).await {
+                Ok(Ok(())) => {}
+                Ok(Err(SseError::Lost)) => is_open = false,
+                Ok(Err(SseError::Garbled(_))) => return None,
+                Err(_elapsed) => {
+                    let until = Instant::now() + BUFFERED_PERIOD;
+                    self.client.0.waits.lock().buffered_until = Some(until);
+                    return Some(());
+                }
+            }
+        }
+
         let mut has_failed = false;
-        loop {
+        while is_open {
             match frames.next().await {
                 Ok(frame) if matches!(frame.event.as_str(), "task" | "failed") => {
                     let waited = read_response(|| serde_json::from_str(&frame.data)).ok()?;
                     self.deliver(waited);
                 }
                 Ok(frame) => has_failed |= frame.event == "problem",
-                Err(SseError::Lost) => break,
+                Err(SseError::Lost) => is_open = false,
                 Err(SseError::Garbled(_)) => return None,
             }
         }
@@ -192,7 +224,46 @@ impl Client {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::{TcpListener, TcpStream};
+
     use super::*;
+    use crate::client::ClientOptions;
+
+    /// Plays a proxy that passes only the headers on. Returns the request's `wait_ms`.
+    async fn hold_back_body(listener: &TcpListener) -> (TcpStream, u64) {
+        let (mut socket, _peer) = listener.accept().await.expect("a client");
+        let mut request = Vec::new();
+        while !request.ends_with(b"}") {
+            assert_ne!(socket.read_buf(&mut request).await.expect("a request"), 0);
+        }
+        let head = "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\n\r\n";
+        socket.write_all(head.as_bytes()).await.expect("an open connection");
+
+        let request = String::from_utf8(request).expect("text");
+        let (_head, body) = request.split_once("\r\n\r\n").expect("a body");
+        let body: serde_json::Value = serde_json::from_str(body).expect("JSON");
+        (socket, body["wait_ms"].as_u64().expect("a wait"))
+    }
+
+    #[tokio::test]
+    async fn waits_become_short_behind_a_buffering_proxy() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let url = format!("http://{}", listener.local_addr().expect("an address"));
+        let client = Client::new(ClientOptions::new([url], None)).expect("valid options");
+        let waits =
+            async { tokio::join!(client.wait_shared(TaskId(1)), client.wait_shared(TaskId(2))) };
+
+        let proxy = async {
+            let (_held, first) = hold_back_body(&listener).await;
+            let (_held, second) = hold_back_body(&listener).await;
+            [first, second]
+        };
+        tokio::select! {
+            asked = proxy => assert_eq!(asked, [LANES[0], BUFFERED_WAIT_MS]),
+            ended = waits => panic!("{ended:?}"),
+        }
+    }
 
     #[test]
     fn long_waits_gather_in_the_first_lane() {
