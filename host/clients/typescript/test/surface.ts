@@ -470,3 +470,57 @@ for (const agent of await client.agents()) {
   is<[Record<string, string>?, number?]>([agent.labels, agent.weight]);
   is<[q.Metrics?, number?]>([agent.metrics, agent.metrics_age_ms]);
 }
+
+// Versions of code, and paused runs.
+const onFailure = some<"pause" | "fail">();
+is<q.OnFailure>(onFailure);
+options<q.WorkerOptions>()({ version: text, onFailure }, {});
+options<q.TaskOptions>()({ onFailure }, {});
+options<q.RetryFilters>()({ ...some<q.TaskFilters>(), paused: flag }, {});
+options<q.TaskListOptions>()({ paused: flag }, {});
+is<q.Retried>(await client.retryAll({ paused: flag }));
+is<[q.RunSummary?, q.RunSummary?]>([task.run, why.run]);
+const run = some<q.RunSummary>();
+is<[string?, boolean?, number?]>([run.version, run.pauses, run.paused]);
+is<{ step: string; tries: number; error: string } | undefined>(run.failing);
+is<[boolean?, string?]>([run.cancel?.stop, run.cancel?.outcome]);
+is<q.RunSummary>({
+  cancel: { outcome: some<"compensated" | "completed" | "failed" | "out-of-time" | "aborted">() },
+});
+is<number | undefined>(run.stored_outside_steps);
+is<[string?, number?]>([some<q.Agent>().version, some<q.Agent>().version_runs]);
+
+// Stopping a turn, and the steps that a stop interrupts.
+is<(string | undefined)[]>([await session.stop(), await session.stop({ turn: text })]);
+options<q.StepOptions>()({ interruptible: flag }, {});
+is<boolean>(await taskJob.step(text, (it: AbortSignal) => it.aborted, { interruptible: true }));
+is<Date>(await taskJob.step(text, (it: AbortSignal) => it, { schema, interruptible: true }));
+is<{ events: unknown[]; inDoubt: string[] }>(new q.CancelledError());
+is<Error>(new q.CancelledError(text, { cause: input, events: [input], inDoubt: [text] }));
+
+// Lists in a session's state, and saves.
+const savable: q.SavableState = some<q.SessionJob>().state;
+savable.append(text, input);
+is<Promise<void>>(savable.save());
+is<q.LastOptions>({ last: number });
+is<Date[]>(await savable.get(text, some<Date[]>(), { last: number }));
+is<unknown[] | undefined>(await savable.get(text, undefined, { last: number }));
+is<Date | null>(await savable.get(text, null, { last: number, schema }));
+is<Date[]>(await session.state(text, some<Date[]>(), { last: number }));
+is<unknown[] | undefined>(await session.state(text, undefined, { last: number }));
+
+// Tickets, recent turns, and the search and status of sessions.
+const allow = some<readonly ("events" | "send" | "stop")[]>();
+options<q.TicketOptions>()({ ttl: some<number | string>(), allow, signals: names }, {});
+is<q.SessionTicket>(await session.ticket());
+is<{ token: string; expires: number }>(await session.ticket(some<q.TicketOptions>()));
+options<q.SessionEventsOptions>()({ after: number, follow: flag, signal, lastTurns: number }, {});
+is<Events>(session.events({ lastTurns: number }));
+is<AsyncGenerator<q.SessionInfo, void>>(client.sessions({ search: text }));
+type Status = "idle" | "queued" | "running" | "waiting" | "retrying" | "paused" | "stopping";
+is<q.SessionStatus>(some<Status>());
+is<q.SessionStatus | undefined>(info.status);
+
+// Durations as text.
+is<Promise<void>>(taskJob.sleep(text, text));
+is<Promise<void>>(local.skipTime(text));
