@@ -1,9 +1,10 @@
-//! Fuzzes the files that hold archived state: packs of tasks, backups, and the snapshots in them.
+//! Fuzzes the files that hold stored state: packs of tasks and of sessions, backups and snapshots.
 //! The first byte selects the format. The target compresses and adds checksums itself, so that
 //! mutations reach the decoders behind those.
 
 #![no_main]
 
+mod cold;
 mod corpus;
 
 use std::process::Command as Process;
@@ -12,8 +13,8 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use quorate_ledger::{
-    AdoptedStatus, AgentAdoption, ArchiveRead, Assignment, Command, Ledger, ShardCommand, TaskRead,
-    Views,
+    AdoptedStatus, AgentAdoption, ArchiveRead, Assignment, Command, Ledger, Restorer, ShardCommand,
+    TaskRead, Views,
 };
 use quorate_storage::{BackupItem, BackupReader};
 use quorate_types::{
@@ -25,55 +26,82 @@ const PACK: u8 = 0;
 const PACK_BODY: u8 = 1;
 const BACKUP_FRAMES: u8 = 2;
 const SNAPSHOT: u8 = 3;
+const SESSION_PACK: u8 = 4;
+const SESSION_PARTS: u8 = 5;
+
+/// Selects the group of a cluster with one shard. Lower numbers are those of a cluster with two.
+const ONLY_GROUP: u8 = 3;
 
 const PACK_HEADER_BYTES: usize = 10;
 const BACKUP_HEADER: &[u8] = b"quorback\x01\0\0\0";
 const TASKS: u64 = 3;
 
+fn apply(ledger: &mut Ledger, command: ShardCommand) {
+    let index = Index(ledger.index().0 + 1);
+    ledger.apply(index, &Command::from(command).encode(Time(1))).expect("a valid entry");
+}
+
+fn ledger_with_agent() -> Ledger {
+    let agent = AgentAdoption {
+        agent: AgentId(1),
+        incarnation: Incarnation(1),
+        status: AdoptedStatus::Live,
+        reason: String::new(),
+        loss: None,
+    };
+    let mut ledger = Ledger::new(&Faults::none());
+    apply(&mut ledger, ShardCommand::AdoptAgents { from: Index(1), agents: vec![agent] });
+    ledger
+}
+
+/// Submits a task and leases it. `number` counts the ledger's earlier tasks.
+fn begin(ledger: &mut Ledger, number: u64, spec: TaskDefinition) -> (TaskId, Token) {
+    apply(ledger, ShardCommand::Submit(vec![Submission::new(spec, (1, 1, number))]));
+
+    let task = TaskId::new(0, number);
+    let assignment = Assignment {
+        task,
+        agent: AgentId(1),
+        incarnation: Incarnation(1),
+        policy_epoch: PolicyEpoch(0),
+        policy: "policy".to_owned(),
+        fallback: false,
+        candidates: 1,
+        load: LoadSample::default(),
+        term_ms: 1,
+        attester: None,
+        version: None,
+        pauses: false,
+    };
+    apply(ledger, ShardCommand::Assign(vec![assignment]));
+    (task, Token(number + 1))
+}
+
+fn views_of(ledger: Ledger) -> Views {
+    let mut views = Views::new(ShardLayout::ONE);
+    views.set(GroupId::SYSTEM, Arc::new(ledger));
+    views
+}
+
 /// A state whose tasks are all archived, and their pack.
 static ARCHIVED: LazyLock<(Views, Bytes)> = LazyLock::new(|| {
-    let mut ledger = Ledger::new(&Faults::none());
-    let apply = |ledger: &mut Ledger, command: ShardCommand| {
-        let index = Index(ledger.index().0 + 1);
-        ledger.apply(index, &Command::from(command).encode(Time(1))).expect("a valid entry");
-    };
-    let (agent, incarnation) = (AgentId(1), Incarnation(1));
-    let (status, reason) = (AdoptedStatus::Live, String::new());
-    let agents = vec![AgentAdoption { agent, incarnation, status, reason, loss: None }];
-    apply(&mut ledger, ShardCommand::AdoptAgents { from: Index(1), agents });
+    let mut ledger = ledger_with_agent();
     for number in 0..TASKS {
         let spec = TaskDefinition {
             idempotency_key: (number > 0).then(|| number.to_string()),
             labels: [("a".to_owned(), "b".to_owned())].into(),
             ..TaskDefinition::default()
         };
-        apply(&mut ledger, ShardCommand::Submit(vec![Submission::new(spec, (1, 1, number))]));
-        let (task, token) = (TaskId::new(0, number), Token(number + 1));
-        let assignment = Assignment {
-            task,
-            agent,
-            incarnation,
-            policy_epoch: PolicyEpoch(0),
-            policy: "policy".to_owned(),
-            fallback: false,
-            candidates: 1,
-            load: LoadSample::default(),
-            term_ms: 1,
-            attester: None,
-            version: None,
-            pauses: false,
-        };
-        apply(&mut ledger, ShardCommand::Assign(vec![assignment]));
+        let (task, token) = begin(&mut ledger, number, spec);
         let result = Payload::Inline("result".into());
         apply(&mut ledger, ShardCommand::Complete { task, token, result });
     }
+
     let draft = ledger.draft_packs(0).packs.pop().expect("a pack");
     let content = draft.content.clone();
     apply(&mut ledger, draft.into_command(Digest::of(&content)));
     assert_eq!(ledger.archived_tasks(), TASKS);
-    let mut views = Views::new(ShardLayout::ONE);
-    views.set(GroupId::SYSTEM, Arc::new(ledger));
-    (views, content)
+    (views_of(ledger), content)
 });
 
 fn seed() {
@@ -82,13 +110,25 @@ fn seed() {
     seed(PACK, pack);
     let body = lz4_flex::block::decompress(&pack[PACK_HEADER_BYTES..], 1 << 20);
     seed(PACK_BODY, &body.expect("a valid pack"));
-    for name in ["v1/backup", "v4/backup", "v14/level26-backup"] {
+
+    for pack in &cold::FIXTURE.packs {
+        seed(SESSION_PACK, pack);
+        seed(SESSION_PARTS, &cold::unpack(pack));
+    }
+    seed(SNAPSHOT, &[&[ONLY_GROUP], &cold::FIXTURE.ledger.snapshot()[..]].concat());
+
+    for (name, first_group) in [
+        ("v1/backup", 0),
+        ("v4/backup", 0),
+        ("v14/level26-backup", 0),
+        ("v15/level27-backup", ONLY_GROUP),
+    ] {
         let path = format!("{}/../fixtures/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
         let backup = Process::new("tar").args(["-xOzf", &path]).output().expect("tar runs").stdout;
         let (mut reader, _header) = BackupReader::open(&backup[..]).expect("a backup");
         while let Some(item) = reader.next_item().expect("a valid backup") {
             if let BackupItem::Group(group, snapshot) = item {
-                let group = u8::try_from(group.group.0).expect("few groups");
+                let group = first_group + u8::try_from(group.group.0).expect("few groups");
                 seed(SNAPSHOT, &[&[group], &snapshot[..]].concat());
             }
         }
@@ -131,12 +171,34 @@ fn read_backup(frames: &[u8]) {
     }
 }
 
+fn empty_ledger(group: u8) -> Ledger {
+    match group % (ONLY_GROUP + 1) {
+        ONLY_GROUP => Ledger::new(&Faults::none()),
+        group => {
+            let layout = ShardLayout::new(2).expect("a valid count");
+            Ledger::for_group(layout, GroupId(group.into()), &Faults::none())
+        }
+    }
+}
+
+/// Restores as a follower does. The size of the parts changes with every mutation.
+fn restore_in_parts(group: u8, snapshot: &[u8]) -> Option<Ledger> {
+    let part_bytes = 1 + usize::from(Digest::of(snapshot).0[0]);
+    let mut restorer = Restorer::new(empty_ledger(group));
+    for part in snapshot.chunks(part_bytes) {
+        restorer.push(part).ok()?;
+    }
+    restorer.finish().ok()
+}
+
 fn restore(group: u8, snapshot: &[u8]) {
-    let layout = ShardLayout::new(2).expect("a valid count");
-    let empty = || Ledger::for_group(layout, GroupId((group % 3).into()), &Faults::none());
-    let Ok(ledger) = Ledger::restore(empty(), snapshot) else { return };
+    let whole = Ledger::restore(empty_ledger(group), snapshot).ok();
+    let streamed = restore_in_parts(group, snapshot);
+    assert_eq!(streamed.map(|it| it.digest()), whole.as_ref().map(|it| it.digest()));
+
+    let Some(ledger) = whole else { return };
     assert_eq!(ledger.digest(), ledger.recompute_digest());
-    let again = Ledger::restore(empty(), &ledger.snapshot()).expect("its own snapshot");
+    let again = Ledger::restore(empty_ledger(group), &ledger.snapshot()).expect("its own snapshot");
     assert_eq!(again.digest(), ledger.digest());
 }
 
@@ -149,6 +211,8 @@ fuzz_target!(init: seed(), |bytes: &[u8]| {
         }
         [BACKUP_FRAMES, frames @ ..] => read_backup(frames),
         [SNAPSHOT, group, snapshot @ ..] => restore(*group, snapshot),
+        [SESSION_PACK, content @ ..] => cold::load(content),
+        [SESSION_PARTS, parts @ ..] => cold::load(&cold::pack(parts)),
         _other => {}
     }
 });

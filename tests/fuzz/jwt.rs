@@ -1,4 +1,4 @@
-//! Fuzzes what comes from an OpenID issuer or its users: tokens, key sets and claims.
+//! Fuzzes signed credentials: the tokens, key sets and claims of an OpenID issuer, and tickets.
 
 #![no_main]
 #![allow(dead_code, reason = "the verifier uses the rest of its modules")]
@@ -8,6 +8,7 @@ mod claims;
 mod corpus;
 #[path = "../../host/adapters/oidc/src/keys.rs"]
 mod keys;
+mod ticket;
 
 use std::sync::LazyLock;
 
@@ -48,6 +49,7 @@ fn seed() {
     for key in SAMPLES["keys"].as_array().expect("keys") {
         corpus::seed(json!({ "keys": [key] }).to_string().as_bytes());
     }
+    ticket::seed();
 }
 
 /// Only the samples were ever signed.
@@ -100,6 +102,7 @@ fn check_claims(claims: &Value) {
 }
 
 fuzz_target!(init: seed(), |bytes: &[u8]| {
+    ticket::check(bytes);
     check_token(&KEYS, &String::from_utf8_lossy(bytes));
 
     let Ok(document) = serde_json::from_slice(bytes) else { return };

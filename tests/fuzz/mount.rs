@@ -1,5 +1,6 @@
 //! Fuzzes the tar archive of a mount. An accepted archive stays inside its folder, can be written
-//! there, and has the same entries when that folder is packed again.
+//! there, and has the same entries when that folder is packed again. Each input is also read as a
+//! component with a worker's source, which holds such an archive.
 
 #![no_main]
 
@@ -8,6 +9,20 @@
 #[path = "../../host/adapters/wasm/src/files/archive.rs"]
 mod archive;
 mod corpus;
+#[path = "../../host/adapters/wasm/src/source.rs"]
+mod source;
+
+// Stand-ins for the modules that those files import.
+mod error {
+    #[derive(Debug, thiserror::Error)]
+    pub enum AdmitError {
+        #[error("{what}; {expected}")]
+        BadDescription { what: String, expected: String },
+    }
+}
+mod files {
+    pub(crate) use crate::archive;
+}
 mod quota {
     pub const DEPTH_MAX: usize = 64;
 }
@@ -18,8 +33,13 @@ use libfuzzer_sys::fuzz_target;
 use tar::{Builder, EntryType, Header};
 
 use self::archive::{Tree, pack};
+use self::source::{Description, Source};
 
 const BLOCK_BYTES: usize = 512;
+
+const COMPONENT_HEADER: &[u8] = b"\0asm\x0d\0\x01\0";
+const CUSTOM_SECTION: &[u8] = b"\0\x02\x01s";
+const MODULE_SECTION: &[u8] = b"\x01\0";
 
 fn seed() {
     let kinds =
@@ -44,6 +64,42 @@ fn seed() {
             corpus::seed(&builder.into_inner().expect("an archive"));
         }
     }
+    seed_source();
+}
+
+fn seed_source() {
+    let mut header = Header::new_gnu();
+    header.set_size(4);
+    let mut builder = Builder::new(Vec::new());
+    builder.append_data(&mut header, "worker.py", &b"pass"[..]).expect("a valid path");
+    let archive = builder.into_inner().expect("an archive");
+
+    let description = Description {
+        name: "app".to_owned(),
+        entry: "worker.py".to_owned(),
+        capabilities: vec!["chat".to_owned()],
+        pausing: ["chat".to_owned()].into(),
+        ..Description::default()
+    };
+    let interpreter = [COMPONENT_HEADER, MODULE_SECTION, CUSTOM_SECTION].concat();
+    let component = Source { interpreter: &interpreter, description, archive: &archive }.encode();
+    corpus::seed(&[&component[..], CUSTOM_SECTION].concat());
+    corpus::seed(&component);
+}
+
+/// A node compiles only the interpreter, so no code may follow the source.
+fn check_source(component: &[u8]) {
+    let Ok(Some(source)) = Source::read(component) else { return };
+    assert!(component.starts_with(source.interpreter));
+    assert!(matches!(Source::read(source.interpreter), Ok(None)), "a second source");
+    assert!(Source::read(&[component, MODULE_SECTION].concat()).is_err(), "code after the source");
+
+    for same in [source.encode(), [component, CUSTOM_SECTION].concat()] {
+        let again = Source::read(&same).expect("a valid component").expect("its source");
+        assert_eq!(again.interpreter, source.interpreter);
+        assert_eq!(again.description, source.description);
+        assert_eq!(again.archive, source.archive);
+    }
 }
 
 /// Corrects the checksum of each header, so that mutations reach the code behind it.
@@ -60,6 +116,8 @@ fn with_checksums(bytes: &[u8]) -> Vec<u8> {
 }
 
 fuzz_target!(init: seed(), |bytes: &[u8]| {
+    check_source(bytes);
+
     let bytes = with_checksums(bytes);
     let Ok(tree) = Tree::read(&bytes) else { return };
     for (path, _is_dir) in tree.entries() {
