@@ -3,17 +3,17 @@
 //! The namespace `snapshot` was written before the snapshots, and `log` after them. The nodes'
 //! clocks continue from the fixture's date, because a step back drops a schedule's pending firing.
 
-use std::collections::BTreeMap;
 use std::fs;
 
-use reqwest::{Method, RequestBuilder};
-use serde_json::{Value, json};
+use reqwest::Method;
+use serde_json::json;
 
+use super::api::{Api, assert_recorded_responses, parse, send, succeed, text, texts};
 use super::clock::unpack;
 use super::data::restore;
 use super::fixture::{Fixture, assert_contains, untar};
 use super::recovery::PHASES;
-use crate::harness::{assert_mentions, http, metric, until_async};
+use crate::harness::{assert_mentions, metric, until_async};
 
 const ARCHIVE: &str = "v14/level26.tar.gz";
 const SESSION: &str = "/v1/sessions/chat/customer";
@@ -21,80 +21,6 @@ const SESSION: &str = "/v1/sessions/chat/customer";
 const INBOXES: [&str; 4] = ["a", "b", "c", "d"];
 /// The client that numbered its key writes.
 const CLIENT: &str = "26262626262626262626262626262626";
-
-/// One node's HTTP API, in the version of the recorded responses.
-struct Api {
-    http: reqwest::Client,
-    url: String,
-    token: String,
-    recorded: BTreeMap<String, Value>,
-}
-
-impl Api {
-    fn new(fixture: &Fixture, node: usize) -> Self {
-        Self {
-            http: http(),
-            url: fixture.cluster.urls().remove(node),
-            token: fixture.cluster.token().to_owned(),
-            recorded: fixture.responses(),
-        }
-    }
-
-    fn request(&self, method: Method, route: &str) -> RequestBuilder {
-        let request = self.http.request(method, format!("{}{route}", self.url));
-        request.bearer_auth(&self.token).header("quorate-api-version", "2")
-    }
-
-    /// Returns a JSON response, or the data of server-sent events as a list.
-    async fn get(&self, route: &str) -> Value {
-        let body = succeed(self.request(Method::GET, route)).await;
-        if route.contains("/events?") {
-            body.lines().filter_map(|line| line.strip_prefix("data:")).map(parse).collect()
-        } else {
-            parse(&body)
-        }
-    }
-
-    async fn post(&self, route: &str, body: Value) -> Value {
-        let body = succeed(self.request(Method::POST, route).json(&body)).await;
-        if body.is_empty() { Value::Null } else { parse(&body) }
-    }
-
-    async fn blob(&self, digest: &str) -> String {
-        succeed(self.request(Method::GET, &format!("/v1/blobs/{digest}"))).await
-    }
-}
-
-/// Returns the status and the body. Retries while the node is unavailable, as during an election.
-async fn send(request: RequestBuilder) -> (u16, String) {
-    let attempt = async || {
-        let response = request.try_clone().expect("a buffered body").send().await.ok();
-        response.filter(|response| !response.status().is_server_error())
-    };
-    let response = until_async(&format!("{request:?}"), attempt).await;
-    (response.status().as_u16(), response.text().await.expect("a body"))
-}
-
-async fn succeed(request: RequestBuilder) -> String {
-    let (status, body) = send(request).await;
-    assert!(status < 300, "{status}: {body}");
-    body
-}
-
-fn parse(body: &str) -> Value {
-    serde_json::from_str(body).expect("JSON")
-}
-
-#[track_caller]
-fn text(value: &Value) -> &str {
-    value.as_str().expect("a string")
-}
-
-/// The string at `pointer` in each item that has one.
-fn texts<'a>(list: &'a Value, pointer: &str) -> Vec<&'a str> {
-    let items = list.as_array().expect("a list");
-    items.iter().filter_map(|item| item.pointer(pointer)?.as_str()).collect()
-}
 
 async fn assert_profile_and_token(api: &Api, phase: &str) {
     let agent = format!("/v1/agents/{}", api.recorded[phase]["agent"]);
@@ -216,12 +142,7 @@ async fn assert_rate_is_used_up(api: &Api, phase: &str) {
 
 async fn assert_opens_and_continues(fixture: &mut Fixture) {
     let client = fixture.start().await;
-    for node in 0..3 {
-        let api = Api::new(fixture, node);
-        for (route, recorded) in api.recorded.iter().filter(|(key, _value)| key.starts_with('/')) {
-            assert_contains(&api.get(route).await, recorded, &format!("{}{route}", api.url));
-        }
-    }
+    assert_recorded_responses(fixture).await;
     for name in ["quorate_tasks_archived", "quorate_last_backup_timestamp_seconds"] {
         assert!(metric(&client, name).await > Some(0), "{name}");
     }

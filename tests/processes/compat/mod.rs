@@ -5,6 +5,7 @@ mod samples;
 #[path = "../../fixtures/values.rs"]
 mod values;
 
+mod api;
 mod archive;
 mod batches;
 mod clock;
@@ -15,6 +16,7 @@ mod deployments;
 mod fixture;
 mod large_values;
 mod level26;
+mod level27;
 mod plugins;
 mod queues;
 mod quotas;

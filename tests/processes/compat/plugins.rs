@@ -45,6 +45,11 @@ fn balancer_of_the_second_interface_runs() {
 }
 
 #[test]
+fn balancer_of_the_third_interface_runs() {
+    assert_file_runs("v15/plugins/balancer-0.3.0.wasm", "zone", "balancer");
+}
+
+#[test]
 fn agent_that_imports_replay_runs() {
     assert_file_runs("v14/plugins/replay.wasm", "workflow-probe", "agent");
 }
