@@ -9,6 +9,7 @@ mod api;
 mod archive;
 mod batches;
 mod clock;
+mod conversations;
 mod council;
 mod data;
 mod deferrals;

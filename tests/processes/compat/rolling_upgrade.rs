@@ -14,6 +14,7 @@ use quorate_types::http::Register;
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::{Digest, GroupId, NodeId, Payload, TaskId, TaskSpec, TaskState, Token};
 
+use super::conversations::{ChatWorker, Conversation};
 use super::large_values::{LargeWorker, Plugin, Record};
 use crate::cluster::tls::{self, ENVOY, START, assert_p256, handshake};
 use crate::harness::{
@@ -39,6 +40,7 @@ struct Load {
     completions: AtomicU64,
     calls: AtomicU64,
     records: AtomicU64,
+    conversations: AtomicU64,
 }
 
 /// The partition key varies, so the keys fall on both shards.
@@ -76,6 +78,21 @@ async fn write_records(client: Client, load: Arc<Load>, node: usize) -> Vec<Reco
             load.records.fetch_add(1, Relaxed);
         }
         tokio::time::sleep(RECORD_INTERVAL).await;
+    }
+    acknowledged
+}
+
+/// Returns the acknowledged conversations.
+async fn begin_conversations(client: Client, load: Arc<Load>, node: usize) -> Vec<Conversation> {
+    let mut acknowledged = Vec::new();
+    let mut number = 0;
+    while !load.is_stopped.load(Relaxed) {
+        number += 1;
+        if let Ok(conversation) = Conversation::begin(&client, format!("{node}-{number}")).await {
+            acknowledged.push(conversation);
+            load.conversations.fetch_add(1, Relaxed);
+        }
+        tokio::time::sleep(BACKOFF).await;
     }
     acknowledged
 }
@@ -162,6 +179,7 @@ async fn assert_progress(state: &str, loads: &[Arc<Load>]) {
             ("calls", &load.calls, operations),
             // The first record may have begun before this state.
             ("large values", &load.records, 2),
+            ("sessions", &load.conversations, 2),
         ] {
             let what = format!("{state}: {kind} at node {node}");
             waits.push(async move { advances(&what, counter, more).await });
@@ -234,6 +252,7 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
     assert_eq!(released_level, RELEASED_LEVEL, "{released} is not the latest release");
     let plugin = Plugin::deploy(&at_any_node).await;
     let large_worker = LargeWorker::start(&at_any_node);
+    let chat_worker = ChatWorker::start(&at_any_node);
 
     let loads: Vec<Arc<Load>> = (0..3).map(|_node| Arc::default()).collect();
     let stop_workers = Arc::new(AtomicBool::new(false));
@@ -245,6 +264,7 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
             tokio::spawn(submit_tasks(client.clone(), Arc::clone(load))),
             tokio::spawn(make_calls(client.clone(), Arc::clone(load))),
             tokio::spawn(write_records(client.clone(), Arc::clone(load), node)),
+            tokio::spawn(begin_conversations(client.clone(), Arc::clone(load), node)),
         ));
         workers.push(tokio::spawn(work(client, Arc::clone(&stop_workers), node)));
     }
@@ -272,7 +292,9 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
     loads.iter().for_each(|load| load.is_stopped.store(true, Relaxed));
     let (mut keys, mut tasks) = (Vec::new(), Vec::new());
     let mut records = Vec::new();
-    for (writer, submitter, caller, recorder) in clients {
+    let mut conversations = Vec::new();
+    for (writer, submitter, caller, recorder, chatter) in clients {
+        conversations.extend(chatter.await.expect("every turn runs"));
         keys.extend(writer.await.expect("the writer ends"));
         tasks.extend(submitter.await.expect("every acknowledged task completes"));
         caller.await.expect("every reply is correct");
@@ -306,6 +328,10 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
         record.verify(&client).await;
     }
     large_worker.stop().await;
+    for conversation in &conversations {
+        conversation.verify(&client).await;
+    }
+    chat_worker.stop().await;
     plugin.verify(&client).await;
 
     let converged = async || {
@@ -337,10 +363,11 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
     let calls: u64 = loads.iter().map(|load| load.calls.load(Relaxed)).sum();
     eprintln!(
         "level {released_level} to {FEATURE_LEVEL_SUPPORTED}: verified {} writes, {} tasks, \
-         {calls} calls and {} records of large values",
+         {calls} calls, {} records of large values and {} sessions",
         keys.len(),
         tasks.len(),
-        records.len()
+        records.len(),
+        conversations.len()
     );
 }
 
