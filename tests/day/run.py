@@ -5,7 +5,7 @@ import time
 import traceback
 from random import Random
 
-from . import schedule
+from . import memory, schedule
 from .applications import Applications
 from .site import Site
 from .verdict import Violation, describe, expect_equal
@@ -28,6 +28,7 @@ async def run(site: Site) -> None:
     await applications.start()
 
     async with asyncio.TaskGroup() as users:
+        users.create_task(memory.expect_flat(site))
         for application in applications.all:
             for user in range(application.users):
                 users.create_task(application.simulate_user(user))
