@@ -115,6 +115,36 @@ async fn key_decides_one_proposal_at_every_node_and_after_a_restart() {
     nodes[0].decide(&keyed("other", "7")).await.expect("each topic has its own keys");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_reports_a_corrupt_decision_until_it_is_repaired() {
+    let mut cluster = TestCluster::of(4).await;
+    let url = cluster.urls()[0].clone();
+    let node = client([url.clone()], cluster.token());
+    node.decide(&motion(0, 1)).await.expect("a decision");
+    for index in 1..4 {
+        cluster.kill_node(index).expect("the node was running");
+    }
+
+    let file = cluster.dir().join("node-1/data/decisions/000000000000");
+    std::fs::write(file, b"corrupt").expect("writable");
+    // The client retries a 503 until its timeout.
+    let reader = client_with_timeout([url], cluster.token(), Duration::from_secs(2));
+    reader.decision_proof(1).await.expect_err("corrupt");
+
+    let finding = async || {
+        let findings = node.quick_diagnosis().await.expect("a diagnosis").findings;
+        findings.into_iter().find(|finding| finding.check == "decisions-unreadable")
+    };
+    let found = until_async("the finding", &finding).await;
+    assert!(found.summary.ends_with("heights: 1"), "{found:?}");
+
+    for index in 1..4 {
+        cluster.start_node(index).expect("the node starts");
+    }
+    until_async("the repair", async || finding().await.is_none().then_some(())).await;
+    node.decision_proof(1).await.expect("the repaired decision");
+}
+
 /// Every node verifies the council's certificate before it changes a slot's policy.
 #[tokio::test(flavor = "multi_thread")]
 async fn slot_accepts_council_decision_and_rejects_forgery() {

@@ -4,13 +4,15 @@
 //! none), then the decisions, each after its length and a CRC-32 of its height and content (u32
 //! each; all numbers little-endian). Writes are synced in bulk. Until then the members' logs hold
 //! the decisions, and a torn entry is written again from there. An entry that the log no longer
-//! holds stays unreadable on this node, and the entries around it are kept.
+//! holds is recorded as damaged until `repair` has fetched it. Either kind is appended to its file
+//! again, so the decisions in a file need not be in height order.
 //!
 //! `decisions/epoch-E` is the decision that started epoch E, written atomically and synced. These
 //! files prove every validator set from the genesis. `decisions/key` is the key that wrote the log.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
@@ -18,6 +20,8 @@ use parking_lot::Mutex;
 use quorate_storage::{open_if_exists, write_atomic};
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::{Disk, DiskFile, OpenMode};
+
+use crate::height_set::HeightSet;
 
 const DIR: &str = "decisions";
 const MAGIC: &[u8; 8] = b"quordec1";
@@ -30,8 +34,8 @@ struct Newest<F> {
     next: u64,
     /// The open file's number, handle and end offset.
     file: Option<(u64, Arc<F>, u64)>,
-    /// The heights below `next` whose entries in the open file are torn or corrupt.
-    unreadable: BTreeSet<u64>,
+    /// The heights whose entries were found missing, torn or corrupt.
+    damaged: HeightSet,
     /// Decisions not yet written, by height.
     held: BTreeMap<u64, Bytes>,
 }
@@ -57,8 +61,8 @@ fn path(number: u64) -> String {
     format!("{DIR}/{number:012}")
 }
 
-fn corrupt(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
+fn missing() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "an archived decision is missing or corrupt")
 }
 
 impl<D: Disk> Archive<D> {
@@ -70,14 +74,14 @@ impl<D: Disk> Archive<D> {
         let last = names.iter().filter_map(|name| name.parse::<u64>().ok()).max();
 
         let mut newest =
-            Newest { next: 1, file: None, unreadable: BTreeSet::new(), held: BTreeMap::new() };
+            Newest { next: 1, file: None, damaged: HeightSet::default(), held: BTreeMap::new() };
         if let Some(number) = last {
             let file = Arc::new(disk.open(&path(number), OpenMode::Existing).await?);
             let mut end = FIRST_FRAME;
             newest.next = number * HEIGHTS + 1;
             for height in newest.next..newest.next + HEIGHTS {
                 if let Ok(Some((_content, entry_end))) = read(file.as_ref(), height).await {
-                    newest.unreadable.extend(newest.next..height);
+                    newest.damaged.insert(newest.next..=height - 1);
                     newest.next = height + 1;
                     end = end.max(entry_end);
                 }
@@ -101,15 +105,51 @@ impl<D: Disk> Archive<D> {
         self.lock().held.insert(height, content);
     }
 
-    /// Reads the decision at `height`, or `None` if that height is not archived.
+    /// The damaged heights that have been found, as up to `limit` ranges, the lowest first.
+    pub(crate) fn damaged(&self, limit: usize) -> Vec<RangeInclusive<u64>> {
+        self.lock().damaged.ranges().take(limit).collect()
+    }
+
+    /// The lowest damaged height above `height`.
+    pub(crate) fn damaged_after(&self, height: u64) -> Option<u64> {
+        self.lock().damaged.first_after(height)
+    }
+
+    pub(crate) fn is_damaged(&self, height: u64) -> bool {
+        self.lock().damaged.contains(height)
+    }
+
+    /// Records the heights up to `decided` that lie beyond the archive's end as damaged. The files
+    /// alone do not show that their last entries are lost.
+    pub(crate) fn expect_upto(&self, decided: u64) {
+        let mut newest = self.lock();
+        let first_held = newest.held.keys().next().copied().unwrap_or(u64::MAX);
+        let lost = newest.next..=decided.min(first_held - 1);
+        newest.damaged.insert(lost);
+    }
+
+    /// Reads the decision at `height`, or `None` if that height is not archived yet. The height
+    /// counts as damaged from a failed read until it is read or written successfully.
     pub(crate) async fn get(&self, height: u64) -> io::Result<Option<Bytes>> {
-        let held = self.lock().held.get(&height).cloned();
-        if held.is_some() {
-            return Ok(held);
+        {
+            let newest = self.lock();
+            if let Some(held) = newest.held.get(&height) {
+                return Ok(Some(held.clone()));
+            }
+            if height == 0 || height >= newest.next {
+                return if newest.damaged.contains(height) { Err(missing()) } else { Ok(None) };
+            }
         }
-        if height == 0 || height > self.last() {
-            return Ok(None);
+
+        let found = self.read_entry(height).await;
+        match &found {
+            Ok(_content) => self.lock().damaged.remove(height),
+            Err(_error) => self.lock().damaged.insert(height..=height),
         }
+        found.map(Some)
+    }
+
+    async fn read_entry(&self, height: u64) -> io::Result<Bytes> {
         let (number, _at) = locate(height);
         let open = self.lock().file.as_ref().map(|(of, file, _end)| (*of, Arc::clone(file)));
         let file = match open {
@@ -117,54 +157,70 @@ impl<D: Disk> Archive<D> {
             Some(_) | None => Arc::new(self.disk.open(&path(number), OpenMode::Existing).await?),
         };
         let found = read(file.as_ref(), height).await?;
-        let missing = || corrupt("an archived decision is missing or corrupt");
-        found.map(|(content, _end)| Some(content)).ok_or_else(missing)
+        found.map(|(content, _end)| content).ok_or_else(missing)
     }
 
-    /// Writes a decision, unless it is archived. A failure leaves the archive unchanged.
+    /// Writes a decision, unless it is archived and not known to be damaged. A failure leaves the
+    /// archive unchanged.
     pub(crate) async fn append(&self, height: u64, content: Bytes) -> io::Result<()> {
-        let (next, file, is_unreadable) = {
-            let newest = self.lock();
-            (newest.next, newest.file.clone(), newest.unreadable.contains(&height))
-        };
-        if height < next && !is_unreadable {
+        let next = self.last() + 1;
+        if height < next && !self.is_damaged(height) {
             self.lock().held.remove(&height);
             return Ok(());
         }
-        if height > next {
-            tracing::error!(
-                from = next,
-                to = height - 1,
-                "archived council decisions are corrupt on this node; read them from another member"
-            );
-        }
 
-        let (number, at) = locate(height);
-        let (_number, file, end) = match file {
-            Some(file) if file.0 == number => file,
+        let (number, _at) = locate(height);
+        let open = self.lock().file.clone();
+        let (file, end) = match open {
+            Some((of, file, end)) if of == number => (file, end),
+            Some((of, ..)) if of > number => {
+                return self.rewrite_in_older_file(height, content).await;
+            }
             before => {
                 if let Some((_number, full, _end)) = before {
                     // Never retried: a second sync would not report the lost writes.
                     full.sync().await.map_err(io::Error::other)?;
                 }
                 let file = self.disk.open(&path(number), OpenMode::Any).await?;
-                file.set_len(0).await?;
-                file.write_at(0, Bytes::from_static(MAGIC)).await?;
-                file.write_at(8, vec![0; usize::try_from(TABLE_BYTES).unwrap_or(0)].into()).await?;
-                self.disk.sync_dir(DIR).await?;
-                (number, Arc::new(file), FIRST_FRAME)
+                self.initialize(&file).await?;
+                (Arc::new(file), FIRST_FRAME)
             }
         };
-        let frame = frame(height, &content);
-        let new_end = end + u64::try_from(frame.len()).unwrap_or(u64::MAX);
-        file.write_at(end, frame).await?;
-        file.write_at(8 + 8 * at, Bytes::copy_from_slice(&end.to_le_bytes())).await?;
+        let new_end = write(file.as_ref(), end, height, &content).await?;
+
         let mut newest = self.lock();
         newest.next = next.max(height + 1);
         newest.file = Some((number, file, new_end));
-        newest.unreadable.retain(|other| *other != height && locate(*other).0 == number);
+        newest.damaged.insert(next..=height - 1);
+        newest.damaged.remove(height);
         newest.held.remove(&height);
         Ok(())
+    }
+
+    /// Writes and syncs an entry of a file before the open one. That file may be truncated or gone.
+    async fn rewrite_in_older_file(&self, height: u64, content: Bytes) -> io::Result<()> {
+        let file = self.disk.open(&path(locate(height).0), OpenMode::Any).await?;
+        let length = file.len().await?;
+        if length <= FIRST_FRAME {
+            self.initialize(&file).await?;
+        }
+
+        // Another member's certificate may have another size, so the old space is not reused.
+        write(&file, length.max(FIRST_FRAME), height, &content).await?;
+        file.sync().await.map_err(io::Error::other)?;
+
+        let mut newest = self.lock();
+        newest.damaged.remove(height);
+        newest.held.remove(&height);
+        Ok(())
+    }
+
+    /// Replaces a file's content with an empty table, and makes its name durable.
+    async fn initialize(&self, file: &D::File) -> io::Result<()> {
+        file.set_len(0).await?;
+        file.write_at(0, Bytes::from_static(MAGIC)).await?;
+        file.write_at(8, vec![0; usize::try_from(TABLE_BYTES).unwrap_or(0)].into()).await?;
+        self.disk.sync_dir(DIR).await
     }
 
     pub(crate) async fn sync(&self) -> io::Result<()> {
@@ -177,6 +233,11 @@ impl<D: Disk> Archive<D> {
 
     pub(crate) async fn write_epoch(&self, epoch: u64, content: Bytes) -> io::Result<()> {
         self.write_file(&epoch_name(epoch), content).await
+    }
+
+    /// The decision that started `epoch`. These files have no checksum.
+    pub(crate) async fn epoch(&self, epoch: u64) -> io::Result<Option<Bytes>> {
+        self.read_file(&epoch_name(epoch)).await
     }
 
     /// The key that has written the member's log so far.
@@ -196,7 +257,7 @@ impl<D: Disk> Archive<D> {
     pub(crate) async fn epochs(&self) -> io::Result<Vec<Bytes>> {
         let mut chain = Vec::new();
         for epoch in 1.. {
-            match self.read_file(&epoch_name(epoch)).await? {
+            match self.epoch(epoch).await? {
                 Some(decision) => chain.push(decision),
                 None => break,
             }
@@ -229,6 +290,16 @@ fn frame(height: u64, content: &[u8]) -> Bytes {
     frame.put_u32_le(sum(height, content));
     frame.put_slice(content);
     frame.freeze()
+}
+
+/// Writes a decision at `offset`, points the table at it, and returns its end offset.
+async fn write<F: DiskFile>(file: &F, offset: u64, height: u64, content: &[u8]) -> io::Result<u64> {
+    let frame = frame(height, content);
+    let end = offset + u64::try_from(frame.len()).unwrap_or(u64::MAX);
+
+    file.write_at(offset, frame).await?;
+    file.write_at(8 + 8 * locate(height).1, Bytes::copy_from_slice(&offset.to_le_bytes())).await?;
+    Ok(end)
 }
 
 /// Reads a decision and its end offset, or `None` if it is torn or absent.
@@ -376,6 +447,51 @@ mod tests {
         for height in 1..=4 {
             assert_eq!(now(archive.get(height)).expect("read"), Some(content(height)));
         }
+    }
+
+    #[test]
+    fn older_file_is_rewritten_durably_however_it_was_damaged() {
+        let damages: [fn(&MemoryDisk); 4] = [
+            |disk| corrupt_entry(disk, 7),
+            |disk| assert!(disk.tamper(&path(0), |bytes| bytes.truncate(bytes.len() - 100))),
+            |disk| assert!(disk.tamper(&path(0), |bytes| bytes.truncate(100))),
+            |disk| now(disk.remove(&path(0))).expect("removed"),
+        ];
+        for damage in damages {
+            let disk = MemoryDisk::default();
+            let archive = now(Archive::open(disk.clone())).expect("opened");
+            for height in 1..=HEIGHTS + 1 {
+                now(archive.append(height, content(height))).expect("written");
+            }
+            now(archive.sync()).expect("synced");
+            damage(&disk);
+
+            let lost: Vec<u64> =
+                (1..=HEIGHTS).filter(|it| now(archive.get(*it)).is_err()).collect();
+            assert_eq!(archive.damaged(9), [lost[0]..=lost[lost.len() - 1]]);
+            for height in lost {
+                now(archive.append(height, content(height))).expect("written");
+            }
+            assert_eq!(archive.damaged(9), []);
+
+            let archive = now(Archive::open(disk.crash())).expect("opened");
+            for height in 1..=HEIGHTS + 1 {
+                assert_eq!(now(archive.get(height)).expect("read"), Some(content(height)));
+            }
+        }
+    }
+
+    #[test]
+    fn lost_end_is_damaged_unless_it_waits_to_be_written() {
+        let archive = now(Archive::open(MemoryDisk::default())).expect("opened");
+        now(archive.append(1, content(1))).expect("written");
+        archive.hold(4, content(4));
+
+        archive.expect_upto(4);
+
+        assert_eq!(archive.damaged(9), [2..=3]);
+        now(archive.get(3)).expect_err("decided, but lost");
+        assert_eq!(now(archive.get(5)).expect("read"), None);
     }
 
     #[test]

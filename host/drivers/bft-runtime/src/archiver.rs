@@ -21,7 +21,17 @@ const SYNCED_BYTES: usize = 1 << 20;
 const FULL_RETRY: Duration = Duration::from_secs(1);
 
 pub(crate) enum Job {
-    Store { decision: Decision, epoch: Option<u64>, replies: Vec<(Responder, CouncilResult)> },
+    Store {
+        decision: Decision,
+        epoch: Option<u64>,
+        replies: Vec<(Responder, CouncilResult)>,
+    },
+    /// Writes a verified decision again, and the file of the epoch that it starts, if one is given.
+    Repair {
+        decision: Decision,
+        epoch: Option<u64>,
+        done: Box<dyn FnOnce(io::Result<()>) + Send>,
+    },
     Recall(VoteKey, u64),
     Forget(u64),
 }
@@ -81,6 +91,10 @@ impl<RT: AsyncRuntime, D: Disk> Archiver<RT, D> {
                 self.flush().await?;
                 replies.into_iter().for_each(|(reply_to, answer)| reply_to(answer));
             }
+            // A failed repair is retried. It must not stop the member from voting.
+            Some(Job::Repair { decision, epoch, done }) => {
+                done(self.repair(&decision, epoch).await)
+            }
             Some(Job::Recall(to, height)) => {
                 let found = self.archive.get(height).await;
                 if let Ok(Some(decision)) = found.map(|found| found.as_deref().and_then(read)) {
@@ -97,6 +111,15 @@ impl<RT: AsyncRuntime, D: Disk> Archiver<RT, D> {
             Some(Job::Forget(_)) => {}
             None => self.flush().await?,
         }
+        Ok(())
+    }
+
+    async fn repair(&mut self, decision: &Decision, epoch: Option<u64>) -> io::Result<()> {
+        let content = Bytes::from(cbor::encode(decision));
+        write(&self.archive, decision.certificate.height, epoch, &content).await?;
+        self.archive.sync().await?;
+
+        self.newest.send_if_greater(self.archive.last());
         Ok(())
     }
 

@@ -30,6 +30,7 @@ use crate::last_signed::LastSigned;
 use crate::log_writer::{self, Batch};
 use crate::metrics::{CouncilMetrics, SharedMetrics};
 use crate::peer_auth::{RandomSource, Received, Sessions};
+use crate::repair::{Repairer, Requests};
 use crate::service::{CouncilHandle, Waiters, read, rejection};
 
 mod outbound;
@@ -106,6 +107,7 @@ struct EventLoop<RT: AsyncRuntime, W: Network> {
     batches: Queue<Batch>,
     jobs: Queue<Job>,
     waiters: Waiters,
+    repair_requests: Requests,
     reconfiguring: Vec<(Reconfiguration, Responder)>,
     /// Commands to submit at the end of the step.
     proposals: Vec<(Digest, Bytes)>,
@@ -214,16 +216,23 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Network>(
     for (height, digests) in replica.decided() {
         waiters.decided(height, digests.to_vec());
     }
+
+    let handle =
+        CouncilHandle { inputs: inputs.clone(), archive, newest, metrics: metrics.clone() };
+    let (repairer, repair_requests) = Repairer::new(handle.clone(), members, jobs.clone());
+    drop(RT::spawn(repairer.run(replica.height() - 1)));
+
     let event_loop = EventLoop::<RT, W> {
         node,
         signer: Signer::from_seed(*seed),
         sessions: Sessions::new(&seed, council, node, random),
         replica,
         network,
-        inputs: inputs.clone(),
+        inputs,
         batches,
         jobs,
         waiters,
+        repair_requests,
         reconfiguring: Vec::new(),
         proposals: Vec::new(),
         step_records: (written + 1, Vec::new(), None),
@@ -234,12 +243,12 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Network>(
         non_voting,
         accused: BTreeMap::new(),
         counts: CouncilMetrics::default(),
-        metrics: metrics.clone(),
+        metrics,
         tamperer,
         origin: <RT::Instant as Instant>::now(),
     };
     drop(RT::spawn(event_loop.run()));
-    Ok(CouncilHandle { inputs, archive, newest, metrics })
+    Ok(handle)
 }
 
 async fn reset_log<RT: AsyncRuntime, D: Disk>(
@@ -315,6 +324,11 @@ impl<RT: AsyncRuntime, W: Network> EventLoop<RT, W> {
                 match self.sessions.receive(from, lane, &frame) {
                     Received::Message(key, body) => {
                         match cbor::decode::<Message>(&body, FRAME_BYTES_MAX) {
+                            Ok(Message::Decided(decision)) => {
+                                if let Some(other) = self.repair_requests.answer(key, decision) {
+                                    self.replica.receive(now, key, Message::Decided(other));
+                                }
+                            }
                             Ok(message) => self.replica.receive(now, key, message),
                             Err(error) => {
                                 tracing::warn!(%from, %error, "cannot decode a council message")
@@ -338,6 +352,11 @@ impl<RT: AsyncRuntime, W: Network> EventLoop<RT, W> {
                 }
             }
             Input::Recalled(to, decision) => self.send_message(to, Message::Decided(decision)),
+            Input::Fetch(from, heights) => {
+                for request in self.repair_requests.ask(self.replica.members(), from, heights) {
+                    self.send_message(from, request);
+                }
+            }
             Input::Decide(proposal, reply_to) => {
                 let command = Bytes::from(cbor::encode(&proposal));
                 let digest = Digest::of(&command);

@@ -32,6 +32,8 @@ pub(crate) enum Input {
     Durable(u64),
     /// An archived decision that a lagging peer needs.
     Recalled(VoteKey, Decision),
+    /// Asks a member for the decisions at these heights, to repair the archive.
+    Fetch(VoteKey, Vec<u64>),
     Decide(Proposal, Responder),
     Reconfigure(Reconfiguration, Responder),
     Status(Responder),
@@ -138,7 +140,7 @@ fn is_ours(lane: Lane, frame: &Bytes) -> bool {
 }
 
 impl CouncilQueue {
-    fn receive(&self, from: NodeId, lane: Lane, frame: Bytes) {
+    pub(crate) fn receive(&self, from: NodeId, lane: Lane, frame: Bytes) {
         if let Some(permit) = self.quotas.take(from, frame.len()) {
             self.inputs.push_always(Input::Frame(from, lane, frame, permit));
         }

@@ -6,6 +6,8 @@
 //! * `peer_auth`: maps keys to nodes and authenticates frames.
 //! * `log_writer`, `last_signed`: persist records and the last-signed position.
 //! * `archive`, `archiver`: store all decisions.
+//! * `repair`: finds damaged decisions and fetches them from other members. `epochs` verifies
+//!   them, and `height_set` holds their heights.
 //! * `service`: serves client requests. `metrics` holds the counters.
 //!
 //! All consensus logic is in `bft`. No vote is sent before `log_writer` has made it durable.
@@ -14,12 +16,15 @@
 
 mod archive;
 mod archiver;
+mod epochs;
 pub mod event_loop;
+mod height_set;
 pub mod inbox;
 mod last_signed;
 mod log_writer;
 mod metrics;
 mod peer_auth;
+mod repair;
 mod service;
 
 pub use event_loop::{CouncilParts, OpenError, open};

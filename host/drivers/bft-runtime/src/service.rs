@@ -1,6 +1,7 @@
 //! Serves client requests to the council, and tracks the clients that wait for a decision.
 
 use std::collections::{HashMap, VecDeque};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
@@ -10,6 +11,7 @@ use quorate_runtime::queue::Queue;
 use quorate_types::council::{
     CouncilReply, CouncilRequest, DECISIONS_MAX, Decided, Decisions, Proposal, ReconfigureRequest,
 };
+use quorate_types::doctor::DAMAGED_RANGES_MAX;
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::service::ReplyFuture;
 use quorate_types::{Digest, Disk, RequestError, cbor};
@@ -94,12 +96,17 @@ impl<RT: AsyncRuntime, D: Disk> CouncilHandle<RT, D> {
         self.metrics.get()
     }
 
+    /// The lowest ranges of heights that are missing or corrupt on this node and await repair.
+    pub fn damaged_decisions(&self) -> Vec<RangeInclusive<u64>> {
+        self.archive.damaged(DAMAGED_RANGES_MAX)
+    }
+
     /// Stops the replica.
     pub fn close(&self) {
         self.inputs.close();
     }
 
-    async fn answer(&self, request: CouncilRequest) -> CouncilResult {
+    pub(crate) async fn answer(&self, request: CouncilRequest) -> CouncilResult {
         match request {
             CouncilRequest::Decide(motion) => {
                 motion.check()?;

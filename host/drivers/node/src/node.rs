@@ -141,12 +141,16 @@ impl Node {
         &self.parts.retired
     }
 
-    /// Samples the data directory's space, and reports it with the API's part of the resources.
+    /// Samples the state of the data directory, and reports it with the API's part of the resources.
     pub fn report_resources(&self, of_api: Resources) -> BorrowedFuture<'_, ()> {
         Box::pin(async move {
             let space = self.parts.disk.space().await.ok().flatten();
             let disk = space.map(|[free, size]| DiskSpace { free, size });
-            self.parts.handle.report_resources(Resources { disk, ..of_api });
+            let council = self.parts.council.as_ref();
+            let damaged_decisions =
+                council.map(|it| it.replica.damaged_decisions()).unwrap_or_default();
+
+            self.parts.handle.report_resources(Resources { disk, damaged_decisions, ..of_api });
         })
     }
 

@@ -138,9 +138,9 @@ impl ApiServer {
     /// The expiry of the certificate in use, and the faults of the OpenID issuers.
     pub(super) fn resources(&self) -> Resources {
         Resources {
-            disk: None,
             certificate_expiry: self.renewal.as_ref().and_then(|it| it.0.lock().current.expiry()),
             issuer_faults: self.jwt.as_ref().map(|jwt| jwt.faults()).unwrap_or_default(),
+            ..Resources::default()
         }
     }
 

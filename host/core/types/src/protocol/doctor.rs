@@ -1,5 +1,7 @@
 //! `quorate doctor`: the facts that each node reports, and the findings derived from all of them.
 
+use std::ops::RangeInclusive;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +16,9 @@ pub const FEATURE_LEVEL_DOCTOR: u32 = 17;
 
 /// A clock that is off by more than this is reported, milliseconds.
 pub const CLOCK_SKEW_MS_MAX: u64 = 2000;
+
+/// The ranges of damaged council decisions that a node reports.
+pub const DAMAGED_RANGES_MAX: usize = 10;
 
 /// The status of a slot whose component a node has not loaded yet, although no attempt has failed.
 pub const SLOT_LOADING: &str = "its component is being fetched and compiled";
@@ -113,6 +118,10 @@ pub struct Resources {
     /// The OpenID issuers whose keys the node cannot get.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub issuer_faults: Vec<IssuerFault>,
+    /// The heights of the council's decisions that are missing or corrupt on the node, as the
+    /// lowest [`DAMAGED_RANGES_MAX`] ranges.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub damaged_decisions: Vec<RangeInclusive<u64>>,
 }
 
 /// A failure to get the keys of an OpenID issuer.

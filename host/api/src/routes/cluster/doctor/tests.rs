@@ -81,6 +81,19 @@ fn thresholds_spare_small_deviations() {
 }
 
 #[test]
+fn damaged_decisions_are_reported_with_their_node_and_heights() {
+    let mut facts = healthy(3);
+    facts.peers[0].resources.damaged_decisions = vec![7..=7, 1025..=2048];
+
+    let findings = facts.diagnose().findings;
+
+    let [finding] = &findings[..] else { panic!("{findings:?}") };
+    assert_eq!((finding.check.as_str(), finding.node), ("decisions-unreadable", Some(NodeId(2))));
+    assert!(finding.is_problem());
+    assert!(finding.summary.ends_with("heights: 7, 1025 to 2048"), "{finding:?}");
+}
+
+#[test]
 fn follower_lags_only_below_the_index_of_the_first_look() {
     let apply = |node: usize, index| checks(|it| it.views[node].groups[0].applied_index = index);
     assert_eq!(apply(0, Index(5_000)), "");

@@ -709,6 +709,7 @@ fn node_facts() -> doctor::NodeFacts {
             disk: Some(disk),
             certificate_expiry: Some(Time(6)),
             issuer_faults: Vec::new(),
+            damaged_decisions: Vec::new(),
         },
         not_ready: Some(reason()),
         unreachable: vec![NODE],

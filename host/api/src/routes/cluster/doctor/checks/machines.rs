@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_types::doctor::{CLOCK_SKEW_MS_MAX, DiskSpace, Finding, NodeFacts};
+use quorate_types::doctor::{CLOCK_SKEW_MS_MAX, DAMAGED_RANGES_MAX, DiskSpace, Finding, NodeFacts};
 use quorate_types::rotation::SecretFile;
 
-use super::duration_text;
+use super::{duration_text, list};
 
 const MIB: u64 = 1 << 20;
 /// A disk is nearly full with less than a tenth free, within these bounds. The lower one is four
@@ -17,7 +17,11 @@ const CERTIFICATE_MARGIN: Duration = Duration::from_secs(14 * 86_400);
 pub(super) fn check(facts: &NodeFacts) -> impl Iterator<Item = Finding> {
     let findings =
         [clock(facts), disk_space(facts), disk_speed(facts), certificate(facts), packs(facts)];
-    let findings = findings.into_iter().chain([secret(facts)]).flatten().chain(issuers(facts));
+    let findings = findings
+        .into_iter()
+        .chain([decisions(facts), secret(facts)])
+        .flatten()
+        .chain(issuers(facts));
     findings.map(|finding| finding.at(facts.node))
 }
 
@@ -114,6 +118,31 @@ fn secret(NodeFacts { node, secret, .. }: &NodeFacts) -> Option<Finding> {
         )
         .notice_if(true)
     })
+}
+
+fn decisions(NodeFacts { node, resources, .. }: &NodeFacts) -> Option<Finding> {
+    let damaged = &resources.damaged_decisions;
+    if damaged.is_empty() {
+        return None;
+    }
+
+    let ranges = damaged.iter().map(|range| match (range.start(), range.end()) {
+        (first, last) if first == last => first.to_string(),
+        (first, last) => format!("{first} to {last}"),
+    });
+    let heights = list(&ranges.collect::<Vec<_>>());
+    let more = if damaged.len() >= DAMAGED_RANGES_MAX { ", and possibly more" } else { "" };
+
+    Some(Finding::new(
+        "decisions-unreadable",
+        format!("{node} cannot read the council's decisions at these heights: {heights}{more}"),
+        "their entries in `decisions` in its data directory are missing or corrupt, and it has \
+         not yet stored a valid copy from another member",
+        format!(
+            "{node} fetches them by itself; if this finding stays, start the members that \
+             `quorate bft status` shows without a node, and check the disk and the log of {node}"
+        ),
+    ))
 }
 
 fn packs(NodeFacts { node, unreadable_packs, .. }: &NodeFacts) -> Option<Finding> {
