@@ -9,6 +9,7 @@
 #[path = "../../../../tests/fixtures/surface/macros.rs"]
 mod macros;
 
+mod decisions;
 mod routing;
 mod sessions;
 
