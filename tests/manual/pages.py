@@ -2,7 +2,7 @@
 
 In the guides and the start pages, every `python`, `ts` and `sh` block runs, in order. A block with
 `title="NAME"` is first saved under that name, whatever its language. A comment on the line before a
-block changes that:
+block changes that, and `skip` also exempts a `rust` block from the check in rust.py:
 
     <!-- test: file -->            Only save the block.
     <!-- test: skip REASON -->     Do not run it. The reason names the test that does, if there is one.

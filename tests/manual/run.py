@@ -10,6 +10,7 @@ from pathlib import Path
 from commands import unknown_arguments
 from pages import Page, all_names
 from reader import Failure, Reader
+from rust import uncompiled_blocks
 
 # A page waits for about half of its time.
 PAGES_AT_ONCE = 3
@@ -17,7 +18,7 @@ PAGES_AT_ONCE = 3
 
 def check(page: Page, node_modules: Path, runs_blocks: bool) -> bool:
     started = time.monotonic()
-    problems = list(unknown_arguments(page))
+    problems = [*unknown_arguments(page), *uncompiled_blocks(page)]
 
     languages = page.languages() if runs_blocks else []
     for language in languages:
