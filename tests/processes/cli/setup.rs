@@ -5,6 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use quorate_cli::local::LocalClusterSpec;
+use quorate_node::builtin;
+use quorate_types::Digest;
 use quorate_types::deployment::DeploymentSpec;
 use reqwest::Method;
 use serde_json::{Map, Value, json};
@@ -426,4 +428,60 @@ async fn policy_without_a_namespace_is_pruned_only_on_request() {
     let key = "prune_shared_policies = true";
     apply(&env, key, "--prune -n shop", 2, &["reaches beyond --namespace"]);
     apply(&env, &format!("{key}\n{ours}"), "--prune", 0, &["1 removed, 1 unchanged"]);
+}
+
+/// A built-in plugin with an empty custom section, which changes only its digest.
+fn another_build(name: &str) -> Vec<u8> {
+    [builtin::find(name).expect("built in").bytes, &[0, 2, 1, b'x']].concat()
+}
+
+/// Starts a node whose earlier binary had these built-in plugins.
+async fn upgraded_node(earlier: &[&str]) -> TestCluster {
+    let digests: Vec<u8> =
+        earlier.iter().flat_map(|name| Digest::of(&another_build(name)).0).collect();
+
+    TestCluster::launch(|dir| {
+        let cluster = create_cluster_of(QUORATE, &cluster_spec(dir, 1));
+        let config = quorate_node::NodeConfig::read(&dir.join("node-1/node.toml"));
+        let data = config.expect("a config").node.data_dir;
+        fs::create_dir_all(&data).expect("a folder");
+        write_file(&data, "shipped", &[&Digest::of(&digests).0[..], &digests].concat());
+        cluster
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn earlier_build_of_a_builtin_is_unchanged_and_exported_by_name() {
+    let env = upgraded_node(&["dev-echo", "peak-ewma"]).await;
+    for name in ["dev-echo", "peak-ewma", "round-robin"] {
+        write_file(env.dir(), &format!("{name}.wasm"), &another_build(name));
+    }
+    let by_file = "[[deployment]]\nname = 'echo'\nplugin = 'dev-echo.wasm'\nreplicas = 1\n\
+                   [[policy]]\ncapability = 'a'\nplugin = 'peak-ewma.wasm'\nname = 'fast'\n\
+                   [[policy]]\ncapability = 'b'\nplugin = 'round-robin.wasm'\n";
+    apply(&env, by_file, "", 0, &["3 created"]);
+    apply(&env, by_file, "", 0, &["nothing to change"]);
+
+    // No binary had this `round-robin`, so it is the user's own plugin.
+    let by_name = by_file.replace(".wasm", "");
+    apply(&env, &by_name, "--dry-run", 0, &["1 to update", "2 unchanged", "another build"]);
+
+    let exported = env.path("exported");
+    env.run(&format!("export {}", exported.display()));
+    let text = fs::read_to_string(exported.join("setup.toml")).expect("written");
+    assert_mentions(
+        &text,
+        &["plugin = \"dev-echo\"", "plugin = \"peak-ewma\"", "round-robin.wasm"],
+    );
+    env.exits(&format!("apply -f {}", exported.display()), 0, &["nothing to change"]);
+
+    let digest = async || get(&env, "deployments/echo").await["digest"].take();
+    let scaled = "[[deployment]]\nname = 'echo'\nplugin = 'dev-echo'\nreplicas = 0\n";
+    apply(&env, scaled, "--no-wait", 0, &["1 updated"]);
+    assert_eq!(digest().await, json!(Digest::of(&another_build("dev-echo"))));
+
+    apply(&env, &format!("{scaled}weight = 2"), "--no-wait", 0, &["1 updated"]);
+    let current = builtin::find("dev-echo").expect("built in").bytes;
+    assert_eq!(digest().await, json!(Digest::of(current)));
 }

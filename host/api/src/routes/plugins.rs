@@ -3,7 +3,7 @@
 pub(super) mod policies;
 
 use quorate_types::access::{ADMIN_ACTOR, AuditDetail, Role};
-use quorate_types::plugin::{Manifest, PluginRegistry, RegistryChange, Release};
+use quorate_types::plugin::{BuiltinPlugins, Manifest, PluginRegistry, RegistryChange, Release};
 use quorate_types::service::op;
 use quorate_types::{Request, RequestError};
 use schemars::JsonSchema;
@@ -18,6 +18,10 @@ const AUDIT_DEFAULT: u32 = 100;
 pub(crate) async fn registry(input: &Input) -> ApiResult<Json<PluginRegistry>> {
     let request = op::plugin_registry(input.params.consistency()?);
     Ok(Json(input.request(request).await?))
+}
+
+pub(crate) async fn builtin(input: &Input) -> ApiResult<Json<BuiltinPlugins>> {
+    Ok(Json(input.api.options.builtin_plugins.clone()))
 }
 
 pub(crate) async fn change(input: &Input, change: RegistryChange) -> ApiResult<NoContent> {

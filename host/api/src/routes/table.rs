@@ -367,6 +367,8 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Post "/v1/plugins", OPERATOR, Cluster, plugins::change(body),
         "as admin {trust: {key, name, grants}} or {distrust: KEY}; \
          {add: {name, version, publisher, digest, size}} or {remove: [NAME, VERSION]}"),
+    route!(Get "/v1/plugins/builtin", VIEWER, Cluster, plugins::builtin(),
+        "this node's built-in plugins, and the digests of their earlier builds").shared(),
     route!(Get "/v1/audit", VIEWER, Cluster, plugins::audit(),
         "list changes and denials, newest first").params(&[RECENT, ACTORS, CONSISTENCY]),
 

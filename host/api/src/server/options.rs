@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use quorate_types::jwt::JwtVerifier;
+use quorate_types::plugin::BuiltinPlugins;
 use quorate_types::rotation::SecretId;
 use quorate_types::service::ReplyFuture;
 use quorate_types::{Digest, parse};
@@ -125,6 +126,8 @@ pub struct ApiOptions {
     pub tls: Option<Tls>,
     /// Built-in policies, by name.
     pub builtins: BTreeMap<String, Bytes>,
+    /// The answer to `GET /v1/plugins/builtin`, which also covers agents and earlier builds.
+    pub builtin_plugins: BuiltinPlugins,
     /// Maximum size of a JSON body. Fits a full command (2 MiB) with all inputs in base64.
     pub json_bytes_max: u64,
     /// Maximum size of a policy component. Rust and C produce tens of kB; JavaScript and Python
@@ -167,6 +170,7 @@ impl ApiOptions {
             cluster: "local".to_owned(),
             tls: None,
             builtins: BTreeMap::new(),
+            builtin_plugins: BuiltinPlugins::default(),
             json_bytes_max: 4 << 20,
             component_bytes_max: 32 << 20,
             blob_bytes_in_flight_max: 256 << 20,

@@ -1,7 +1,7 @@
 //! Client methods for the plugin registry and the audit log.
 
 use quorate_types::access::{AuditDetail, AuditRecord};
-use quorate_types::plugin::{AuditEntry, PluginRegistry, RegistryChange};
+use quorate_types::plugin::{AuditEntry, BuiltinPlugins, PluginRegistry, RegistryChange};
 use quorate_types::problem::ProblemKind;
 use quorate_types::query::Consistency;
 use serde::Deserialize;
@@ -24,6 +24,12 @@ impl Client {
     ) -> Result<PluginRegistry, ClientError> {
         let request = HttpRequest::get(&["v1", "plugins"]);
         self.send(request.query("consistency", consistency_name(consistency))).await
+    }
+
+    /// Reads the built-in plugins of the node that responds. A node whose release supports only
+    /// feature level 26 responds with `NotFound`.
+    pub async fn builtin_plugins(&self) -> Result<BuiltinPlugins, ClientError> {
+        self.send(HttpRequest::get(&["v1", "plugins", "builtin"])).await
     }
 
     /// Changes the plugin registry. Idempotent.

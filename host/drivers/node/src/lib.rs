@@ -54,7 +54,7 @@ pub use network::{
 pub use node::{Node, builtin_balancers, builtin_policies};
 pub use plugins::local_run::LocalMachine;
 pub use plugins::preflight;
-pub use plugins::trust::program_name;
+pub use plugins::trust::{builtin_plugins, program_name};
 pub use quorate_http_egress::{HttpEgress, Proxy};
 pub use quorate_runtime::AdmissionError;
 pub use quorate_storage::BackupError;

@@ -37,7 +37,7 @@ use crate::plugins::agent_env::SharedEnv;
 use crate::plugins::local_agents::LocalAgents;
 use crate::plugins::policies::Policies;
 use crate::plugins::threads::AgentThreads;
-use crate::plugins::trust::TrustPolicy;
+use crate::plugins::trust::{BUILTINS_FILE, TrustPolicy};
 use crate::rotation::RetiredSecrets;
 use crate::runtime_thread::{QUEUE_INTERVAL, RuntimeThread};
 use crate::secrets::{entropy, read_key};
@@ -426,7 +426,7 @@ fn components(
         .map_err(|reason| engine(&reason))?;
     let state_file = |name| StateFile::of(&config.node.data_dir, name);
     let trust_policy =
-        TrustPolicy::new(config.plugins.unsigned).with_state_file(&state_file("shipped"));
+        TrustPolicy::new(config.plugins.unsigned).with_state_file(&state_file(BUILTINS_FILE));
     let agents = Arc::new(LocalAgents::new(config, hosts, &trust_policy, shared_env)?);
     let policy_state = Arc::new(state_file("learnt"));
     Ok(Components {

@@ -90,6 +90,7 @@ impl ApiServer {
         let builtins = quorate_node::builtin_policies();
         options.builtins =
             builtins.map(|(name, bytes)| (name.to_owned(), Bytes::from_static(bytes))).collect();
+        options.builtin_plugins = quorate_node::builtin_plugins(&config.node.data_dir);
         let (mut hosts, mut renewal) = (config.api_hosts(), None);
         if let Some(mut certificates) = credentials.certificates {
             let (tls, pair) = load_tls(&mut certificates)?;

@@ -11,11 +11,12 @@ use quorate_types::schedule::ScheduleSpec;
 use quorate_types::service::RolloutAction;
 use serde::Serialize;
 
+use super::builtins::Builtins;
 use super::check::check;
 use super::file::{Desired, SetupFile};
 use super::live::Live;
 use super::plan::{Action, Change, Diff, Plan};
-use super::{Definition, FILE_NAME, Id, builtin_name};
+use super::{Definition, FILE_NAME, Id};
 use crate::args::setup::ApplyArgs;
 use crate::commands::{Session, upload};
 use crate::exit::{Exit, fatal, with_details};
@@ -54,7 +55,7 @@ impl Session<'_> {
 
         let mut live = Live::open(&self.client).await?;
         let releases = live.registry.as_ref().map(|registry| &registry.releases[..]);
-        let mut desired = file.resolve(self.global.namespace(), releases)?;
+        let mut desired = file.resolve(self.global.namespace(), releases, &live.builtins)?;
         self.check_within_namespace(&desired)?;
         if desired.entries.is_empty()
             && desired.namespaces.is_empty()
@@ -75,7 +76,8 @@ impl Session<'_> {
         let plan = Plan::new(&desired, &live, args.prune);
         check(&self.client, &desired, &live, &plan).await?;
 
-        let changes = plan.changes.iter().map(Change::diff).collect::<anyhow::Result<_>>()?;
+        let diffs = plan.changes.iter().map(|change| change.diff(&live.builtins));
+        let changes = diffs.collect::<anyhow::Result<_>>()?;
         let report = Report { dry_run: args.dry_run, changes, unchanged: plan.unchanged };
         if !self.output.is_json() {
             self.output.info_lines(report.changes.iter().flat_map(Diff::lines))?;
@@ -83,7 +85,7 @@ impl Session<'_> {
         plan.notes.iter().for_each(|note| notice(&format!("note: {note}")));
 
         if !args.dry_run {
-            self.make_changes(&desired, &plan.changes, args.no_wait).await?;
+            self.make_changes(&desired, &live.builtins, &plan.changes, args.no_wait).await?;
         }
         self.output.emit(&report, Report::summary)
     }
@@ -112,6 +114,7 @@ impl Session<'_> {
     async fn make_changes(
         &self,
         desired: &Desired,
+        builtins: &Builtins,
         changes: &[Change],
         no_wait: bool,
     ) -> anyhow::Result<()> {
@@ -134,7 +137,7 @@ impl Session<'_> {
                         upload(&self.client, desired.blobs[&digest].clone()).await?;
                     }
                 }
-                make_change(&self.client, desired, change).await
+                make_change(&self.client, desired, builtins, change).await
             };
             step.await.with_context(|| format!("cannot change {}", change.id)).map_err(
                 |error| {
@@ -190,7 +193,12 @@ fn warn_of_ignored_files(dir: &Path, prune: bool) {
     ));
 }
 
-async fn make_change(client: &Client, desired: &Desired, change: &Change) -> anyhow::Result<()> {
+async fn make_change(
+    client: &Client,
+    desired: &Desired,
+    builtins: &Builtins,
+    change: &Change,
+) -> anyhow::Result<()> {
     let Some(after) = &change.after else { return remove(client, &change.id).await };
     match after {
         Definition::Publisher(publisher) => {
@@ -214,8 +222,9 @@ async fn make_change(client: &Client, desired: &Desired, change: &Change) -> any
                 return Ok(());
             }
 
-            // A node trusts its own build of a built-in policy, which may differ from this binary's.
-            let source = if builtin_name(policy.digest) == Some(&policy.name) {
+            // A node of an earlier release does not list its builds, but it can look up a name.
+            let is_current = builtins.current(policy.digest) == policy.digest;
+            let source = if is_current && builtins.name(policy.digest) == Some(&policy.name) {
                 PolicySource::Builtin(policy.name.clone())
             } else {
                 PolicySource::Blob(policy.digest, policy.name.clone())

@@ -19,7 +19,7 @@ use quorate_types::service::Consistency::Linearizable;
 use super::file::{Desired, Entry};
 use super::live::Live;
 use super::plan::{Change, Plan, caps};
-use super::{Definition, Id, builtin_name};
+use super::{Definition, Id};
 use crate::commands::{now, warn_of_capabilities};
 use crate::exit::{Exit, fatal};
 use crate::output::progress::Progress;
@@ -144,7 +144,7 @@ impl<'a> Checker<'a> {
                     bail!("`{}` is on trial; promote it or roll it back first", other.policy.name);
                 }
                 let component = self.component(policy.digest, slot.kind.name())?;
-                if policy.config.is_empty() && builtin_name(policy.digest).is_some() {
+                if policy.config.is_empty() && self.live.builtins.name(policy.digest).is_some() {
                     return Ok(());
                 }
                 try_policy(slot.kind, component, &policy.config, entry.options.allow_slow)

@@ -12,9 +12,10 @@ use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{Digest, Payload};
 use serde_json::json;
 
+use super::builtins::Builtins;
 use super::file::{Artifact, SetupFile, keys_of};
 use super::live::Live;
-use super::{Blobs, Definition, Definitions, FILE_NAME, builtin_name};
+use super::{Blobs, Definition, Definitions, FILE_NAME};
 use crate::args::setup::ExportArgs;
 use crate::commands::Session;
 use crate::exit::{Exit, fatal};
@@ -47,8 +48,13 @@ impl Session<'_> {
         live.definitions.retain(|id, _definition| only.is_none() || id.namespace() == only);
         let blobs = download(&self.client, &live.definitions).await?;
 
+        // The file names a built-in plugin, whichever build of it is in use.
+        for digest in live.definitions.values_mut().filter_map(Definition::component_mut) {
+            *digest = live.builtins.current(*digest);
+        }
+
         let is_whole_cluster = only.is_none() && live.registry.is_some();
-        write(&args.dir, &live.definitions, &blobs, is_whole_cluster)
+        write(&args.dir, &live.definitions, &blobs, &live.builtins, is_whole_cluster)
             .with_context(|| format!("cannot export to {}", args.dir.display()))?;
 
         for (slot, candidate) in &live.candidates {
@@ -102,13 +108,19 @@ fn write(
     dir: &Path,
     definitions: &Definitions,
     blobs: &Blobs,
+    builtins: &Builtins,
     is_whole_cluster: bool,
 ) -> anyhow::Result<()> {
     fs::create_dir_all(dir)?;
     let staging = tempfile::tempdir_in(dir)?;
     let file = staging.path().join(FILE_NAME);
-    let mut folder =
-        Folder { dir: staging.path(), blobs, paths: BTreeMap::new(), taken: BTreeSet::new() };
+    let mut folder = Folder {
+        dir: staging.path(),
+        blobs,
+        builtins,
+        paths: BTreeMap::new(),
+        taken: BTreeSet::new(),
+    };
 
     let namespaces: BTreeSet<&str> = definitions.keys().filter_map(|id| id.namespace()).collect();
     let mut text = format!(
@@ -128,7 +140,7 @@ fn write(
     }
     fs::write(&file, text)?;
 
-    let written = SetupFile::read(&file)?.resolve(NAMESPACE_DEFAULT, None)?.entries;
+    let written = SetupFile::read(&file)?.resolve(NAMESPACE_DEFAULT, None, builtins)?.entries;
     for (id, definition) in definitions {
         let is_exact = written.get(id).is_some_and(|entry| entry.definition == *definition);
         ensure!(is_exact, "{id} has a setting that the file cannot express");
@@ -150,6 +162,7 @@ fn write(
 struct Folder<'a> {
     dir: &'a Path,
     blobs: &'a Blobs,
+    builtins: &'a Builtins,
     paths: BTreeMap<(Artifact, Digest), String>,
     /// In lower case, because some file systems ignore case.
     taken: BTreeSet<String>,
@@ -158,7 +171,7 @@ struct Folder<'a> {
 impl Folder<'_> {
     /// Writes an artifact, unless it is built in or written already. Returns its relative path.
     fn place(&mut self, kind: Artifact, name: &str, digest: Digest) -> anyhow::Result<String> {
-        let builtin = builtin_name(digest).filter(|_name| kind == Artifact::Component);
+        let builtin = self.builtins.name(digest).filter(|_name| kind == Artifact::Component);
         if let Some(known) = builtin.or(self.paths.get(&(kind, digest)).map(String::as_str)) {
             return Ok(known.to_owned());
         }

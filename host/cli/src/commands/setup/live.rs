@@ -12,6 +12,7 @@ use quorate_types::queue::ScopedName;
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::{ErrorCode, Payload, PolicyEpoch, TraceId};
 
+use super::builtins::Builtins;
 use super::{Definition, Definitions};
 use crate::exit::{Exit, fatal};
 
@@ -19,6 +20,7 @@ use crate::exit::{Exit, fatal};
 pub(super) struct Live {
     /// `None` if the token is limited to namespaces.
     pub(super) registry: Option<PluginRegistry>,
+    pub(super) builtins: Builtins,
     pub(super) definitions: Definitions,
     /// The policies in a shadow or canary stage.
     pub(super) candidates: BTreeMap<PolicySlotName, Candidate>,
@@ -48,7 +50,8 @@ impl Live {
             Err(error) if error.code() == Some(ErrorCode::PermissionDenied) => None,
             read => Some(read?),
         };
-        Ok(Self { registry, ..Self::default() })
+        let builtins = Builtins::read(client).await?;
+        Ok(Self { registry, builtins, ..Self::default() })
     }
 
     /// Reads these namespaces, and everything that concerns all namespaces.
@@ -79,6 +82,12 @@ impl Live {
             if let Some(policy) = found.active {
                 self.insert(Definition::Policy(slot, policy));
             }
+        }
+
+        let active = self.definitions.values().filter_map(Definition::component);
+        let on_trial = self.candidates.values().map(|candidate| candidate.policy.digest);
+        for digest in active.chain(on_trial).collect::<BTreeSet<_>>() {
+            self.builtins.identify(client, digest).await;
         }
         Ok(())
     }

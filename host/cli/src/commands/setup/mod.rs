@@ -5,6 +5,7 @@
 //! as a difference, and fails an export.
 
 mod apply;
+mod builtins;
 mod check;
 mod export;
 mod file;
@@ -13,10 +14,8 @@ mod plan;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::LazyLock;
 
 use bytes::Bytes;
-use quorate_node::builtin;
 use quorate_types::deployment::{DeploymentName, DeploymentSpec};
 use quorate_types::plugin::{Publisher, PublisherKey};
 use quorate_types::policy_slot::{AppliedPolicy, PolicySlotName};
@@ -108,6 +107,14 @@ impl Definition {
         }
     }
 
+    const fn component_mut(&mut self) -> Option<&mut Digest> {
+        match self {
+            Self::Deployment(_id, digest, _spec) => Some(digest),
+            Self::Policy(_slot, policy) => Some(&mut policy.digest),
+            Self::Publisher(_) | Self::Quota(..) | Self::Schedule(_) => None,
+        }
+    }
+
     fn limits_namespace(&self) -> bool {
         matches!(self, Self::Quota(_id, quota) if quota.is_for_namespace())
     }
@@ -125,11 +132,4 @@ impl Definition {
         }
         digests
     }
-}
-
-/// The name of this binary's built-in plugin with this digest.
-fn builtin_name(digest: Digest) -> Option<&'static str> {
-    static NAMES: LazyLock<BTreeMap<Digest, &str>> =
-        LazyLock::new(|| builtin::all().iter().map(|it| (Digest::of(it.bytes), it.name)).collect());
-    NAMES.get(&digest).copied()
 }

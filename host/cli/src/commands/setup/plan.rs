@@ -1,14 +1,16 @@
 //! Compares a file with a cluster, and orders and describes the changes.
 
+use quorate_types::deployment::DeploymentSpec;
 use quorate_types::plugin::Version;
 use quorate_types::policy_slot::{AppliedPolicy, PolicyScope};
 use quorate_types::quota::StoredAmounts;
 use quorate_types::{Digest, PolicyEpoch};
 use serde::Serialize;
 
+use super::builtins::Builtins;
 use super::file::{Artifact, Desired, Entry, keys_of};
 use super::live::Live;
-use super::{Blobs, Definition, Id, builtin_name};
+use super::{Blobs, Definition, Id};
 
 pub(super) struct Change {
     pub(super) id: Id,
@@ -58,19 +60,20 @@ impl Plan {
     }
 
     fn compare(&mut self, id: &Id, entry: &Entry, live: &Live) {
+        let builtins = &live.builtins;
         let before = live.definitions.get(id);
         let mut after = entry.definition.clone();
 
         if let Definition::Policy(slot, wanted) = &after
             && let Some(candidate) = live.candidates.get(slot)
         {
-            if is_same_policy(wanted, &candidate.policy) {
+            if is_same_policy(&candidate.policy, wanted, builtins) {
                 self.notes.push(format!("{id} has `{}` on trial", candidate.policy.name));
                 self.unchanged += 1;
                 return;
             }
             // Left alone, the trial would end by replacing the policy that the file asks for.
-            if matches!(before, Some(Definition::Policy(_, active)) if is_same_policy(wanted, active))
+            if matches!(before, Some(Definition::Policy(_, active)) if is_same_policy(active, wanted, builtins))
             {
                 self.changes.push(Change {
                     id: id.clone(),
@@ -84,9 +87,16 @@ impl Plan {
 
         match (before, &mut after) {
             (Some(Definition::Policy(_, old)), Definition::Policy(_, new))
-                if is_same_policy(old, new) =>
+                if is_same_policy(old, new, builtins) =>
             {
                 new.clone_from(old)
+            }
+            // A node keeps running an earlier build of a built-in agent, but does not deploy it again.
+            (
+                Some(Definition::Deployment(_, in_use, old)),
+                Definition::Deployment(_, wanted, new),
+            ) if builtins.satisfies(*in_use, *wanted) && is_same_apart_from_replicas(old, new) => {
+                *wanted = *in_use;
             }
             // An unrelated change of the file must not end an operator's pause.
             (Some(Definition::Schedule(old)), Definition::Schedule(new))
@@ -96,6 +106,12 @@ impl Plan {
                 self.notes.push(format!("{id} stays paused; to resume it, set `paused = false`"));
             }
             _ => {}
+        }
+
+        if after.component() != entry.definition.component()
+            && let Some(name) = after.component().and_then(|digest| builtins.name(digest))
+        {
+            self.notes.push(format!("{id} keeps running another build of the built-in `{name}`"));
         }
 
         if before == Some(&after) {
@@ -155,14 +171,21 @@ impl Plan {
     }
 }
 
-/// Ignores the spacing and the order of keys in a configuration.
-fn is_same_policy(one: &AppliedPolicy, other: &AppliedPolicy) -> bool {
+/// Ignores the build of a built-in policy, and the spacing and the order of keys in a configuration.
+fn is_same_policy(in_use: &AppliedPolicy, wanted: &AppliedPolicy, builtins: &Builtins) -> bool {
     let normalized = |policy: &AppliedPolicy| {
         let mut policy = policy.clone();
+        policy.digest = Digest::default();
         let text = std::mem::take(&mut policy.config);
         (policy, serde_json::from_str::<serde_json::Value>(&text).map_err(|_not_json| text))
     };
-    normalized(one) == normalized(other)
+    builtins.satisfies(in_use.digest, wanted.digest) && normalized(in_use) == normalized(wanted)
+}
+
+fn is_same_apart_from_replicas(old: &DeploymentSpec, new: &DeploymentSpec) -> bool {
+    let mut scaled = old.clone();
+    scaled.replicas = new.replicas;
+    scaled == *new
 }
 
 pub(super) fn caps(definition: Option<&Definition>) -> StoredAmounts {
@@ -197,9 +220,9 @@ impl Change {
         }
     }
 
-    pub(super) fn diff(&self) -> anyhow::Result<Diff> {
-        let old = self.shown_keys(self.before.as_ref())?;
-        let new = self.shown_keys(self.after.as_ref())?;
+    pub(super) fn diff(&self, builtins: &Builtins) -> anyhow::Result<Diff> {
+        let old = self.shown_keys(self.before.as_ref(), builtins)?;
+        let new = self.shown_keys(self.after.as_ref(), builtins)?;
 
         let mut keys: Vec<KeyDiff> = old
             .into_iter()
@@ -228,10 +251,15 @@ impl Change {
     }
 
     /// The keys of an entry, with digests for its files, and without those that identify it.
-    fn shown_keys(&self, definition: Option<&Definition>) -> anyhow::Result<Vec<(String, String)>> {
+    fn shown_keys(
+        &self,
+        definition: Option<&Definition>,
+        builtins: &Builtins,
+    ) -> anyhow::Result<Vec<(String, String)>> {
         let Some(definition) = definition else { return Ok(Vec::new()) };
         let mut by_digest = |_kind: Artifact, _name: &str, digest: Digest| {
-            Ok(builtin_name(digest)
+            Ok(builtins
+                .name(digest)
                 .map_or_else(|| format!("sha256:{}", digest.short()), str::to_owned))
         };
         let identity: &[&str] = match self.id {

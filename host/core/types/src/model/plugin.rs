@@ -1,7 +1,7 @@
 //! The plugin registry: trusted publishers, stored releases, the audit log, and the rules that
 //! decide whether a signed plugin may run.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
@@ -13,6 +13,7 @@ use crate::base::tolerant::tolerant_in_responses;
 use crate::council::{ApplyDecision, FollowedCouncil};
 use crate::error::legacy::NOT_TRUSTED;
 use crate::id::{Digest, Index, ParseIdError};
+use crate::task::Payload;
 use crate::time::Time;
 
 /// A publisher's ed25519 public key; shown as 64 hexadecimal digits.
@@ -227,6 +228,16 @@ pub struct PluginRegistry {
     /// The applied council state; `None` until the cluster applies its first decision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub council: Option<FollowedCouncil>,
+}
+
+/// The plugins that are built into one node's binary.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct BuiltinPlugins {
+    /// Each plugin's component, inline, by name.
+    pub components: BTreeMap<String, Payload>,
+    /// The digests of the other builds that this node's earlier binaries had.
+    pub earlier: BTreeSet<Digest>,
 }
 
 /// An audit log entry: a change to the cluster's members or code, or a denied attempt at one.

@@ -13,7 +13,10 @@ use quorate_types::Digest;
 use quorate_types::deployment::DeploymentSpec;
 use quorate_types::policy_slot::PolicyKind;
 use quorate_types::text::error_chain;
-use quorate_wasm::conformance::{SmokeTestError, admit_on_trial, smoke_test, smoke_test_failure};
+use quorate_wasm::builtin::World;
+use quorate_wasm::conformance::{
+    SmokeTestError, admit_on_trial, agent_name, exported_world, smoke_test, smoke_test_failure,
+};
 use quorate_wasm::{AgentComponent, Grants, PolicyHosts};
 
 use super::hosted_agent::check_passthrough;
@@ -41,6 +44,19 @@ pub fn try_policy(
         SmokeTestError::Configuration(reason) => format!("the policy refuses its config: {reason}"),
         SmokeTestError::ContractViolation(reason) => reason,
     })
+}
+
+/// Compiles a plugin, and returns the name that it declares. A WASI program has none. Blocks.
+pub fn declared_name(component: &[u8]) -> Result<Option<String>, String> {
+    let hosts = || PolicyHosts::new(None, None).map_err(|error| error_chain(&error));
+    let name = match exported_world(component).map_err(|error| error_chain(&error))? {
+        World::Agent => return agent_name(component),
+        World::Balancer => hosts()?.admit(component, true).map(|it| it.descriptor().name.clone()),
+        World::Failure => {
+            hosts()?.admit_failure(component, true).map(|it| it.descriptor().name.clone())
+        }
+    };
+    name.map(Some).map_err(|error| error_chain(&error))
 }
 
 /// Checks agents against their deployments, and compiles each once for a set of grants.

@@ -1,15 +1,19 @@
 //! Decides which components may run on this node, based on their signatures.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 
 use quorate_kernel::{Preparation, PreparationError};
-use quorate_types::Digest;
-use quorate_types::plugin::{Manifest, PluginOrigin, SignatureStatus};
+use quorate_types::plugin::{BuiltinPlugins, Manifest, PluginOrigin, SignatureStatus};
+use quorate_types::{Digest, Payload};
 use quorate_wasm::builtin::{self, World};
 use quorate_wasm::conformance::exported_world;
 
 use crate::state_file::StateFile;
+
+/// The state file with the digests of the built-in components of every binary that has run here.
+pub(crate) const BUILTINS_FILE: &str = "shipped";
 
 const UNSIGNED: &str = "the component is not signed; run `quorate plugin sign FILE --version 1.0.0`, or set `unsigned = \
  true` under [plugins] (a newer release's built-in plugins need neither once every node runs that \
@@ -64,9 +68,7 @@ impl TrustPolicy {
 
     /// Loads the earlier built-in digests from `state_file`, and adds this binary's to the file.
     pub(crate) fn with_state_file(self, state_file: &StateFile) -> Self {
-        let stored = state_file.read();
-        let (earlier, _torn) = stored.as_chunks::<32>();
-        let earlier: BTreeSet<Digest> = earlier.iter().copied().map(Digest).collect();
+        let earlier = recorded_builtins(state_file);
         if !self.builtins.is_subset(&earlier) {
             let all: Vec<u8> = earlier.union(&self.builtins).flat_map(|digest| digest.0).collect();
             if let Err(error) = state_file.write(&all) {
@@ -145,21 +147,37 @@ impl TrustPolicy {
     }
 }
 
+fn recorded_builtins(state_file: &StateFile) -> BTreeSet<Digest> {
+    let stored = state_file.read();
+    let (digests, _torn) = stored.as_chunks::<32>();
+    digests.iter().copied().map(Digest).collect()
+}
+
+/// Returns this binary's built-in plugins, and those of the earlier ones that ran in `data_dir`.
+pub fn builtin_plugins(data_dir: &Path) -> BuiltinPlugins {
+    let mut plugins = BuiltinPlugins::default();
+    plugins.earlier = recorded_builtins(&StateFile::of(data_dir, BUILTINS_FILE));
+
+    for own in builtin::all() {
+        plugins.earlier.remove(&Digest::of(own.bytes));
+        plugins.components.insert(own.name.to_owned(), Payload::Inline(own.bytes.into()));
+    }
+    plugins
+}
+
 /// Returns the name in a component's signature, whether or not its publisher is trusted.
 pub(crate) fn signed_name(component: &[u8]) -> Option<String> {
     Some(quorate_signing::verify_plugin(component).ok()??.name)
 }
 
 /// Names a WASI program, which does not name itself: as it was signed, or else after its file.
-pub fn program_name(component: &[u8], file: &std::path::Path) -> String {
+pub fn program_name(component: &[u8], file: &Path) -> String {
     let stem = || file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
     signed_name(component).unwrap_or_else(stem)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use quorate_kernel::DryRun;
     use quorate_types::plugin::Trust;
 

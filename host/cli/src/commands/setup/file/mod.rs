@@ -26,6 +26,7 @@ use self::policy::PolicyEntry;
 use self::quota::QuotaEntry;
 use self::schedule::ScheduleEntry;
 use self::sources::Sources;
+use super::builtins::Builtins;
 use super::{Blobs, Definition, Id};
 use crate::exit::{Exit, fatal, with_details};
 use crate::input;
@@ -111,6 +112,7 @@ impl<'a> SetupFile<'a> {
         self,
         namespace: &str,
         releases: Option<&[Release]>,
+        builtins: &Builtins,
     ) -> anyhow::Result<Desired> {
         let Document {
             namespaces,
@@ -122,7 +124,7 @@ impl<'a> SetupFile<'a> {
             schedule,
         } = self.document;
         let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());
-        let mut sources = Sources::new(dir.unwrap_or(Path::new(".")), releases);
+        let mut sources = Sources::new(dir.unwrap_or(Path::new(".")), releases, builtins);
         let lines = |table: &str| self.lines.get(table).into_iter().flatten().copied();
 
         let mut resolved = Vec::new();

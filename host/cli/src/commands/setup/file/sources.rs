@@ -12,6 +12,7 @@ use quorate_types::{Digest, Payload};
 
 use crate::args::value::expand_home;
 use crate::commands::setup::Blobs;
+use crate::commands::setup::builtins::Builtins;
 use crate::input;
 use crate::plugin::{self, PluginRef};
 
@@ -20,12 +21,17 @@ pub(super) struct Sources<'a> {
     dir: &'a Path,
     /// The stored plugins, if the token may list them.
     releases: Option<&'a [Release]>,
+    builtins: &'a Builtins,
     blobs: Blobs,
 }
 
 impl<'a> Sources<'a> {
-    pub(super) const fn new(dir: &'a Path, releases: Option<&'a [Release]>) -> Self {
-        Self { dir, releases, blobs: Blobs::new() }
+    pub(super) const fn new(
+        dir: &'a Path,
+        releases: Option<&'a [Release]>,
+        builtins: &'a Builtins,
+    ) -> Self {
+        Self { dir, releases, builtins, blobs: Blobs::new() }
     }
 
     pub(super) fn into_blobs(self) -> Blobs {
@@ -34,8 +40,8 @@ impl<'a> Sources<'a> {
 
     /// Resolves the key `plugin` to a component and its default name.
     pub(super) fn component(&mut self, plugin: &str) -> anyhow::Result<(Digest, String)> {
-        if let Some(found) = builtin::find(plugin) {
-            return Ok((self.keep(Bytes::from_static(found.bytes)), plugin.to_owned()));
+        if let Some(component) = self.builtins.component(plugin) {
+            return Ok((self.keep(component), plugin.to_owned()));
         }
 
         let path = self.path(plugin)?;
