@@ -14,7 +14,7 @@ use quorate_types::kv::{
     RequestId, Txn, Value,
 };
 use quorate_types::limits::{KV_OPERATIONS_MAX, KV_VALUE_BYTES_MAX};
-use quorate_types::service::op;
+use quorate_types::service::{TypedRequest, op};
 use quorate_types::{RequestError, ShardLayout};
 
 use self::kv_conditions::query_condition;
@@ -26,18 +26,18 @@ use crate::server::{Api, ApiError, ApiResult, Input, only, sequence};
 type Changed = Tagged<Json<OpResult>>;
 
 /// Executes operations exactly once across internal retries, under `given_id` or under a new id.
-pub(crate) async fn execute(
+pub(crate) async fn execute<F: Future<Output = ApiResult<Vec<KvResponse>>>>(
     api: &Api,
     namespace: String,
     given_id: Option<RequestId>,
     operations: Vec<KvOperation>,
-    deadline_ms: u64,
+    send: impl FnOnce(TypedRequest<Vec<KvResponse>>) -> F,
 ) -> Result<KvResponse, ApiError> {
     let id_guard = given_id.is_none().then(|| api.request_ids.next(&api.ids));
     let request_id = given_id.or(id_guard.as_ref().map(RequestIdGuard::nonce));
     let request = KvRequest { namespace, request_id, operations };
     request.check()?;
-    only(api.request(op::kv(vec![request]), deadline_ms).await?)
+    only(send(op::kv(vec![request])).await?)
 }
 
 /// Executes operations at most once per idempotency key or sequence number.
@@ -60,7 +60,8 @@ pub(crate) async fn write_all(
         input.claim(identity).await?;
     }
     let given_id = identity.map(|identity| identity.request_id()).or(numbered);
-    let response = execute(&input.api, namespace, given_id, operations, input.deadline()).await?;
+    let send = |request| input.request(request);
+    let response = execute(&input.api, namespace, given_id, operations, send).await?;
 
     if let Some(audit) = input.audit_line() {
         audit.note_results(&response);

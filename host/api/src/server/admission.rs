@@ -10,9 +10,13 @@
 //! A shard's leader delays submissions while they would slow down the tasks that are finishing. The
 //! gate limits the tasks in flight, so that this delay stays short and the surplus waits here.
 //!
+//! A request that waits for a shard's leader or for its input blobs adds no load meanwhile. It
+//! waits at a side gate instead, so that it does not keep out the requests that can proceed.
+//!
 //! A call may run for minutes, so calls pass no gate and only have a limit.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +26,7 @@ use quorate_types::RequestError;
 use quorate_types::metrics::Page;
 use quorate_types::stream_protocol::permits_for;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 /// Units in flight behind a gate: enough to fill a group commit, and few enough to apply in a
 /// fraction of an election timeout. Further requests wait.
@@ -35,6 +39,13 @@ const REQUEST_UNITS_MAX: usize = UNITS_MAX / 16;
 const TASKS_MAX: usize = 1_024;
 /// Units that may wait at a gate, which is 256 MiB. Further requests are refused at once.
 const WAITING_UNITS_MAX: usize = 65_536;
+/// The same for a side gate, which is 64 MiB.
+const SIDE_WAITING_UNITS_MAX: usize = 16_384;
+/// Units in flight at a side gate, including requests that lost their leader after they were sent:
+/// the gate's own, and those of both main gates. Further such requests keep their places.
+const SIDE_UNITS_MAX: usize = 3 * UNITS_MAX;
+/// The time between a waiting request's checks for a leader. An election takes longer.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A queue of at most this many requests is back pressure on a few clients, unless they time out.
 const SHORT_QUEUE: usize = 256;
@@ -68,6 +79,8 @@ pub(crate) enum NewWork {
 pub(crate) struct Admission {
     submissions: Arc<Gate>,
     key_writes: Arc<Gate>,
+    no_leader: Arc<Gate>,
+    input_blobs: Arc<Gate>,
     calls: Arc<Semaphore>,
     bodies: Arc<Semaphore>,
 }
@@ -75,10 +88,25 @@ pub(crate) struct Admission {
 impl Admission {
     pub(crate) fn new() -> Self {
         Self {
-            submissions: Arc::default(),
-            key_writes: Arc::default(),
+            submissions: Gate::new("the node's queue of task submissions", WAITING_UNITS_MAX),
+            key_writes: Gate::new("the node's queue of key writes", WAITING_UNITS_MAX),
+            no_leader: Gate::new(
+                "the node's queue of writes to shards without a leader",
+                SIDE_WAITING_UNITS_MAX,
+            ),
+            input_blobs: Gate::new(
+                "the node's queue of submissions with input blobs",
+                SIDE_WAITING_UNITS_MAX,
+            ),
             calls: Arc::new(Semaphore::new(CALL_PERMITS_MAX)),
             bodies: Arc::new(Semaphore::new(BODY_PERMITS_MAX)),
+        }
+    }
+
+    const fn main_gate(&self, work: NewWork) -> &Arc<Gate> {
+        match work {
+            NewWork::Submission => &self.submissions,
+            NewWork::KeyWrite => &self.key_writes,
         }
     }
 
@@ -89,15 +117,79 @@ impl Admission {
         bytes: usize,
         deadline_ms: u64,
     ) -> Result<Permit, RequestError> {
-        let (gate, what) = match work {
-            NewWork::Submission => (&self.submissions, "the node's queue of task submissions"),
-            NewWork::KeyWrite => (&self.key_writes, "the node's queue of key writes"),
+        let units = 1 + bytes / UNIT_BYTES;
+        let mut permit = Permit { work, units, tasks: None, place: None, waited: Duration::ZERO };
+        permit.move_to(self.main_gate(work), deadline_ms).await?;
+        Ok(permit)
+    }
+
+    /// Moves a submission aside while its input blobs are checked, which can involve other nodes.
+    pub(crate) async fn admit_to_blobs(
+        &self,
+        permit: &mut Permit,
+        deadline_ms: u64,
+    ) -> Result<(), RequestError> {
+        permit.move_to(&self.input_blobs, deadline_ms).await
+    }
+
+    /// Calls `send` with the time that is left, once the request has a place: at its main gate, or
+    /// at the side gate if it `lacks_leader`. `deadline_ms` is the request's whole time.
+    pub(crate) async fn run<T, F: Future<Output = Result<T, RequestError>>>(
+        &self,
+        permit: &mut Permit,
+        deadline_ms: u64,
+        lacks_leader: impl Fn() -> bool,
+        send: impl FnOnce(u64) -> F,
+    ) -> Result<T, RequestError> {
+        if lacks_leader() {
+            Box::pin(self.wait_aside(permit, deadline_ms, &lacks_leader)).await?;
+        } else {
+            permit.move_to(self.main_gate(permit.work), deadline_ms).await?;
+        }
+
+        let reply = send(permit.time_left_ms(deadline_ms));
+        tokio::select! {
+            biased;
+            reply = reply => reply,
+            never = self.step_aside(permit, &lacks_leader) => match never {},
+        }
+    }
+
+    /// Waits for a place at the side gate. Another shard's writes can fill that gate for good, so a
+    /// request whose shard has elected a leader returns to its main gate.
+    async fn wait_aside(
+        &self,
+        permit: &mut Permit,
+        deadline_ms: u64,
+        lacks_leader: impl Fn() -> bool,
+    ) -> Result<(), RequestError> {
+        let started = Instant::now();
+        let elected = async {
+            while lacks_leader() {
+                sleep(LEADER_CHECK_INTERVAL).await;
+            }
         };
-        let permit = gate.enter(1 + bytes / UNIT_BYTES, Duration::from_millis(deadline_ms)).await;
-        permit.ok_or_else(|| {
-            gate.state.lock().refused += 1;
-            busy(what)
-        })
+        tokio::select! {
+            biased;
+            moved = permit.move_to(&self.no_leader, deadline_ms) => return moved,
+            () = elected => {}
+        }
+
+        permit.waited += started.elapsed();
+        permit.move_to(self.main_gate(permit.work), deadline_ms).await
+    }
+
+    /// Frees the place of a request that has been sent, if its shard loses the leader.
+    async fn step_aside(&self, permit: &mut Permit, lacks_leader: impl Fn() -> bool) -> Infallible {
+        while !permit.is_at(&self.no_leader) {
+            sleep(LEADER_CHECK_INTERVAL).await;
+            if lacks_leader()
+                && let Some(place) = self.no_leader.take_over(permit.units, permit.tasks)
+            {
+                permit.place = Some(place);
+            }
+        }
+        std::future::pending().await
     }
 
     /// Admits a call with a body of this size.
@@ -115,7 +207,12 @@ impl Admission {
     }
 
     pub(crate) fn write_metrics(&self, page: &mut Page) {
-        let gates = [("submissions", &self.submissions), ("key_writes", &self.key_writes)];
+        let gates = [
+            ("submissions", &self.submissions),
+            ("key_writes", &self.key_writes),
+            ("no_leader", &self.no_leader),
+            ("input_blobs", &self.input_blobs),
+        ];
         page.gauges(
             "quorate_api_admission_waiting",
             "Requests that wait to enter the node.",
@@ -145,8 +242,10 @@ fn busy(what: &str) -> RequestError {
 }
 
 /// A limit on the requests in flight, with a queue in front of it.
-#[derive(Default)]
 struct Gate {
+    /// The queue's name in a refusal.
+    what: &'static str,
+    waiting_units_max: usize,
     state: Mutex<GateState>,
 }
 
@@ -203,25 +302,33 @@ struct Waiter {
 }
 
 impl Gate {
-    async fn enter(self: &Arc<Self>, units: usize, deadline: Duration) -> Option<Permit> {
-        let (mut permit, admitted, timeout) = {
+    fn new(what: &'static str, waiting_units_max: usize) -> Arc<Self> {
+        Arc::new(Self { what, waiting_units_max, state: Mutex::default() })
+    }
+
+    /// Returns a place, and the time that the request has waited for it.
+    async fn enter(
+        self: &Arc<Self>,
+        units: usize,
+        tasks: Option<usize>,
+        deadline: Duration,
+    ) -> Option<(Place, Duration)> {
+        let (place, admitted, timeout) = {
             let mut state = self.state.lock();
-            let tasks = state.latest_batch;
-            let permit = |ticket| Permit {
-                gate: Arc::clone(self),
-                units,
-                tasks,
-                ticket,
-                waited: Duration::ZERO,
-            };
+            let tasks = tasks.unwrap_or(state.latest_batch);
+            let place = |ticket| Place { gate: Arc::clone(self), units, tasks, ticket };
             if state.waiting.is_empty() && state.try_admit(units, tasks) {
-                return Some(permit(None));
+                return Some((place(None), Duration::ZERO));
             }
-            let (ticket, admitted) = state.enqueue(units, tasks)?;
+            if state.waiting_units + units > self.waiting_units_max {
+                return None;
+            }
+
+            let (ticket, admitted) = state.enqueue(units, tasks);
             // An admitted request needs some of its time, or it would end in doubt.
             let most = deadline * 3 / 4;
             let timeout = if state.is_overloaded() { most.min(OVERLOAD_WAIT) } else { most };
-            (permit(Some(ticket)), admitted, timeout)
+            (place(Some(ticket)), admitted, timeout)
         };
         let started = Instant::now();
         let Ok(admitted) = tokio::time::timeout(timeout, admitted).await else {
@@ -229,8 +336,21 @@ impl Gate {
             return None;
         };
         admitted.ok()?;
-        permit.waited = started.elapsed();
-        Some(permit)
+        Some((place, started.elapsed()))
+    }
+
+    /// Returns a place for a request that is in the node already, and so cannot wait in the queue.
+    fn take_over(self: &Arc<Self>, units: usize, tasks: Option<usize>) -> Option<Place> {
+        let mut state = self.state.lock();
+        let in_flight = state.units + units.min(REQUEST_UNITS_MAX);
+        if in_flight > SIDE_UNITS_MAX {
+            return None;
+        }
+
+        let tasks = tasks.unwrap_or(0);
+        state.units = in_flight;
+        state.tasks += tasks;
+        Some(Place { gate: Arc::clone(self), units, tasks, ticket: None })
     }
 }
 
@@ -260,10 +380,7 @@ impl GateState {
         true
     }
 
-    fn enqueue(&mut self, units: usize, tasks: usize) -> Option<(u64, oneshot::Receiver<()>)> {
-        if self.waiting_units + units > WAITING_UNITS_MAX {
-            return None;
-        }
+    fn enqueue(&mut self, units: usize, tasks: usize) -> (u64, oneshot::Receiver<()>) {
         let (admitted, receiver) = oneshot::channel();
         self.next_ticket += 1;
         self.waiting.insert(self.next_ticket, Waiter { units, tasks, admitted });
@@ -273,7 +390,7 @@ impl GateState {
             self.long_queue =
                 Some(LongQueue { since: Instant::now(), length, units: 0, standing: 0 });
         }
-        Some((self.next_ticket, receiver))
+        (self.next_ticket, receiver)
     }
 
     fn admit_waiting(&mut self) {
@@ -284,7 +401,7 @@ impl GateState {
             self.moved_at = Some(Instant::now());
             self.waiting_units -= units;
             if let Some((_ticket, waiter)) = self.waiting.pop_first() {
-                // A waiter that has just given up frees the units when it drops its permit.
+                // A waiter that has just given up frees the units when it drops its place.
                 waiter.admitted.send(()).ok();
             }
         }
@@ -292,32 +409,71 @@ impl GateState {
     }
 }
 
-/// A request's place at a gate, in the queue or in flight. Dropping it lets the next request in.
+/// An admitted request, which has a place at one gate at a time.
 pub(crate) struct Permit {
-    gate: Arc<Gate>,
+    work: NewWork,
     units: usize,
-    tasks: usize,
-    ticket: Option<u64>,
+    /// `None` until the body is parsed.
+    tasks: Option<usize>,
+    /// `None` between two gates.
+    place: Option<Place>,
     waited: Duration,
 }
 
 impl Permit {
+    fn is_at(&self, gate: &Arc<Gate>) -> bool {
+        self.place.as_ref().is_some_and(|place| Arc::ptr_eq(&place.gate, gate))
+    }
+
+    async fn move_to(&mut self, gate: &Arc<Gate>, deadline_ms: u64) -> Result<(), RequestError> {
+        if self.is_at(gate) {
+            return Ok(());
+        }
+
+        self.place = None;
+        let started = Instant::now();
+        let time_left = Duration::from_millis(self.time_left_ms(deadline_ms));
+        let Some((place, waited)) = gate.enter(self.units, self.tasks, time_left).await else {
+            // A batch goes on with its other tasks, in the time that is left.
+            self.waited += started.elapsed();
+            gate.state.lock().refused += 1;
+            return Err(busy(gate.what));
+        };
+
+        self.place = Some(place);
+        self.waited += waited;
+        Ok(())
+    }
+
     /// Replaces the estimate of the request's tasks with their number.
     pub(crate) fn count_tasks(&mut self, tasks: usize) {
-        let (mut state, tasks) = (self.gate.state.lock(), tasks.min(TASKS_MAX / 2));
-        state.tasks = state.tasks - self.tasks + tasks;
-        (self.tasks, state.latest_batch) = (tasks, tasks);
+        let tasks = tasks.min(TASKS_MAX / 2);
+        self.tasks = Some(tasks);
+
+        let Some(place) = &mut self.place else { return };
+        let mut state = place.gate.state.lock();
+        state.tasks = state.tasks - place.tasks + tasks;
+        state.latest_batch = tasks;
+        place.tasks = tasks;
         state.admit_waiting();
     }
 
-    /// The part of a deadline that is left after the wait at the gate.
+    /// The part of a deadline that is left after the waits at the gates.
     pub(crate) fn time_left_ms(&self, deadline_ms: u64) -> u64 {
         let waited_ms = u64::try_from(self.waited.as_millis()).unwrap_or(u64::MAX);
         deadline_ms.saturating_sub(waited_ms).max(1)
     }
 }
 
-impl Drop for Permit {
+/// A request's place at a gate, in the queue or in flight. Dropping it lets the next request in.
+struct Place {
+    gate: Arc<Gate>,
+    units: usize,
+    tasks: usize,
+    ticket: Option<u64>,
+}
+
+impl Drop for Place {
     fn drop(&mut self) {
         let mut state = self.gate.state.lock();
         if self.ticket.and_then(|ticket| state.waiting.remove(&ticket)).is_some() {

@@ -237,6 +237,11 @@ impl Input {
         self.deadline_or(DEADLINE_MS_DEFAULT)
     }
 
+    /// The deadline, without deducting the waits at gates.
+    fn whole_deadline(&self) -> u64 {
+        self.deadline_ms.unwrap_or(DEADLINE_MS_DEFAULT)
+    }
+
     /// The position after which a stream starts. `Last-Event-ID` overrides `?after=`, which a
     /// browser repeats unchanged when it reconnects.
     pub(crate) fn after<T: Parse>(&self) -> Result<Option<T>, ApiError> {
@@ -248,7 +253,25 @@ impl Input {
 
     /// Sends a request that reads, or only renews, within the client's deadline.
     pub(crate) async fn request<T>(&self, request: impl Into<TypedRequest<T>>) -> ApiResult<T> {
-        self.api.request(request, self.deadline()).await
+        let permit = self.permit.lock().take();
+        let Some(mut permit) = permit else {
+            return self.api.request(request, self.deadline()).await;
+        };
+
+        let reply = self.api.request_with(&mut permit, request.into(), self.whole_deadline()).await;
+        *self.permit.lock() = Some(permit);
+        Ok(reply?)
+    }
+
+    /// Frees the request's place at the route's gate while its input blobs are checked. The next
+    /// [`Self::request`] takes a place there again.
+    pub(crate) async fn admit_to_blobs(&self) -> Result<(), ApiError> {
+        let permit = self.permit.lock().take();
+        let Some(mut permit) = permit else { return Ok(()) };
+
+        let admitted = self.api.admission.admit_to_blobs(&mut permit, self.whole_deadline()).await;
+        *self.permit.lock() = Some(permit);
+        Ok(admitted?)
     }
 
     /// Performs one key-value read. Also returns whether the result may be stale.

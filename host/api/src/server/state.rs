@@ -1,16 +1,17 @@
 //! State shared by all routes: the node, concurrency limits and request deadlines.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_types::service::{TypedRequest, op};
-use quorate_types::{NodeService, Request, RequestError};
+use quorate_types::service::{TypedRequest, WorkflowRequest, op};
+use quorate_types::{GroupId, NodeService, Request, RequestError, ShardLayout};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::server::access::Freshness;
 use crate::server::access::ticket::TicketStreams;
-use crate::server::admission::{Admission, NewWork};
+use crate::server::admission::{Admission, NewWork, Permit};
 use crate::server::audit::AnonymousLines;
 use crate::server::broadcasts::Broadcasts;
 use crate::server::error::ApiError;
@@ -112,7 +113,26 @@ impl Api {
         if let Request::Submit(batch) = &request.request {
             permit.count_tasks(batch.len());
         }
-        self.request_raw(request, permit.time_left_ms(deadline_ms)).await
+        self.request_with(&mut permit, request, deadline_ms).await
+    }
+
+    /// Like [`Self::request_raw`], for admitted work. Its waits count against `deadline_ms`.
+    pub(crate) async fn request_with<T>(
+        &self,
+        permit: &mut Permit,
+        request: TypedRequest<T>,
+        deadline_ms: u64,
+    ) -> Result<T, RequestError> {
+        let layout = self.node.layout();
+        let groups = groups_of(&request.request, layout);
+        // While no shard has a leader, no write could use a freed place.
+        let lacks_leader = || {
+            groups.iter().any(|group| !self.node.has_leader(*group))
+                && layout.shards().any(|shard| self.node.has_leader(shard))
+        };
+
+        let send = |left_ms| self.request_raw(request, left_ms);
+        self.admission.run(permit, deadline_ms, lacks_leader, send).await
     }
 
     pub(crate) fn native_stream_permit(&self) -> Result<OwnedSemaphorePermit, ApiError> {
@@ -162,6 +182,27 @@ impl Api {
     pub(crate) fn closing(&self) -> Closing {
         Closing::new(self.closing.clone())
     }
+}
+
+/// The groups whose leaders a step of new work needs. Empty if the cluster has only one group.
+fn groups_of(request: &Request, layout: ShardLayout) -> BTreeSet<GroupId> {
+    let mut groups = BTreeSet::new();
+    if layout == ShardLayout::ONE {
+        return groups;
+    }
+
+    if let Request::Submit(batch) = request {
+        groups.extend(batch.iter().map(|task| layout.group_of_submission(task)));
+    } else if let Request::Workflow(WorkflowRequest::SubmitGraph(tasks)) = request {
+        groups.extend(tasks.first().map(|first| layout.group_of_submission(&first.submission)));
+    } else if let Request::Kv(writes) = request {
+        groups.extend(writes.iter().flat_map(|write| write.groups(layout)));
+    } else if let Request::KvRead(reads, _consistency) = request {
+        groups.extend(reads.iter().flat_map(|read| read.groups(layout)));
+    } else if let Request::ClaimKey(key) = request {
+        groups.insert(key.home(layout));
+    }
+    groups
 }
 
 pub(crate) fn timed_out() -> ApiError {

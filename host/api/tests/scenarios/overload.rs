@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use quorate_client::{CallRequest, Client, ClientOptions};
+use quorate_types::kv::key::group_of;
 use quorate_types::problem::ProblemKind;
-use quorate_types::{Request, RequestError};
+use quorate_types::{Digest, Request, RequestError, ShardLayout};
 use reqwest::Method;
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -55,6 +56,50 @@ async fn full_node_refuses_writes_but_serves_probes_and_workers() {
         assert_eq!(response.expect("a response").status(), 200);
     }
     assert_eq!(server.send("PUT /v1/kv/app/a", &[], "x").await.status(), 200);
+}
+
+#[tokio::test]
+async fn writes_to_a_shard_without_a_leader_do_not_keep_out_other_writes() {
+    let server = Server::open().await;
+    let layout = ShardLayout::new(4).expect("a layout");
+    let shard = |segment: &str| group_of(layout, "default", segment);
+    server.toy.act(|inside| {
+        inside.layout = layout;
+        inside.leaderless = Some(shard("slow"));
+    });
+
+    // Sixteen large writes would fill the gate.
+    let mut held = JoinSet::new();
+    let put = |n| json!({ "put": { "key": format!("slow/{n}"), "value": "x".repeat(50_000) } });
+    for _batch in 0..16 {
+        let batch = json!({ "ops": [put(1), put(2), put(3)] });
+        let request = server.auth(Method::POST, "/v1/kv:batch").json(&batch);
+        held.spawn(request.header("quorate-deadline-ms", "300000").send());
+    }
+    server.toy.until(|inside| inside.asked.len() == 16).await;
+
+    let healthy = (0..100).map(|n| format!("app{n}")).find(|it| shard(it) != shard("slow"));
+    let line = format!("PUT /v1/kv/{}/a", healthy.expect("a segment of another shard"));
+    assert_eq!(server.send(&line, &[], "x").await.status(), 200);
+}
+
+#[tokio::test]
+async fn submissions_that_wait_for_blobs_do_not_keep_out_other_submissions() {
+    let server = Server::open().await;
+    server.toy.act(|inside| inside.stuck_blob_checks = Some(0));
+
+    // Two such batches have all the tasks that the gate admits.
+    let mut held = JoinSet::new();
+    let remote = json!({ "capabilities": ["a"], "input": { "blob": Digest::of(b"x"), "size": 1 } });
+    for _batch in 0..2 {
+        let batch = json!({ "tasks": vec![remote.clone(); 512] });
+        let request = server.auth(Method::POST, "/v1/tasks").json(&batch);
+        held.spawn(request.header("quorate-deadline-ms", "300000").send());
+    }
+    server.toy.until(|inside| inside.stuck_blob_checks == Some(2)).await;
+
+    let inline = json!({ "capabilities": ["a"], "input": "x" });
+    assert_eq!(server.post("/v1/tasks", &inline).await.status(), 201);
 }
 
 #[tokio::test]

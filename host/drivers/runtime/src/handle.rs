@@ -396,6 +396,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         self.parts.groups.view(GroupId::SYSTEM).node(leader)?.api.clone()
     }
 
+    fn has_leader(&self, group: GroupId) -> bool {
+        self.lock().health.leaders.get(&group).is_some_and(Option::is_some)
+    }
+
     fn layout(&self) -> ShardLayout {
         self.parts.groups.layout()
     }

@@ -86,7 +86,8 @@ impl Claim {
     async fn apply<const N: usize>(&self, acts: [LockOp; N]) -> Result<LockStatus, ApiError> {
         let operations = acts.map(|act| self.operation(act)).into();
         let namespace = self.namespace.clone();
-        let results = execute(&self.api, namespace, None, operations, self.deadline_ms).await?;
+        let send = |request| self.api.request(request, self.deadline_ms);
+        let results = execute(&self.api, namespace, None, operations, send).await?;
         results.into_iter().try_fold(LockStatus::Gone, |_before, result| status_of(result?))
     }
 

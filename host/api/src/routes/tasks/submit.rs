@@ -5,7 +5,7 @@ use quorate_types::limits::SUBMIT_BATCH_MAX;
 use quorate_types::service::op;
 use quorate_types::view::Submitted;
 use quorate_types::workflow::{GraphSubmitted, GraphTask};
-use quorate_types::{Digest, Submission, TraceId};
+use quorate_types::{Digest, Payload, Submission, TraceId};
 use schemars::JsonSchema;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -208,6 +208,10 @@ async fn checked(
     spec.idempotency_key = agreed_key(key, "idempotency_key", spec.idempotency_key.take())?;
     if spec.trace == TraceId::default() {
         spec.trace = input.trace;
+    }
+
+    if matches!(spec.input, Payload::Blob { .. }) {
+        input.admit_to_blobs().await?;
     }
     check_payload(input, "the input", &spec.input).await?;
     Ok(submission)

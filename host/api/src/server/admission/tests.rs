@@ -1,7 +1,8 @@
 //! The gates in front of a model of a node, on virtual time.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use super::*;
 
@@ -165,4 +166,53 @@ async fn memory_is_bounded_and_abandoned_requests_free_it() {
     assert_eq!(calls.len(), 504);
     calls.pop();
     assert!(admit_call().is_some());
+}
+
+/// A key write that is never answered, to a shard whose state is `has_leader`.
+async fn stuck_write(admission: Arc<Admission>, has_leader: Arc<AtomicBool>) {
+    let Ok(mut permit) = admission.admit(NewWork::KeyWrite, 0, DEADLINE_MS).await else { return };
+    let lacks_leader = || !has_leader.load(Ordering::Relaxed);
+    let send = |_left_ms| std::future::pending::<Result<(), RequestError>>();
+    admission.run(&mut permit, DEADLINE_MS, lacks_leader, send).await.ok();
+}
+
+fn units_at(gate: &Gate) -> (usize, usize) {
+    let state = gate.state.lock();
+    (state.units, state.waiting_units)
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_that_lose_their_leader_free_their_places_within_bounded_memory() {
+    let admission = Arc::new(Admission::new());
+    let has_leader = Arc::new(AtomicBool::new(true));
+    let write = |_| stuck_write(Arc::clone(&admission), Arc::clone(&has_leader));
+    let mut writes: JoinSet<_> = (0..20_000).map(write).collect();
+    sleep(TICK).await;
+    assert_eq!(units_at(&admission.key_writes), (UNITS_MAX, 20_000 - UNITS_MAX));
+
+    has_leader.store(false, Ordering::Relaxed);
+    sleep(LEADER_CHECK_INTERVAL).await;
+    assert_eq!(units_at(&admission.key_writes), (0, 0));
+    let (in_flight, waiting) = units_at(&admission.no_leader);
+    assert!(in_flight <= SIDE_UNITS_MAX, "{in_flight}");
+    assert_eq!(waiting, SIDE_WAITING_UNITS_MAX);
+
+    writes.shutdown().await;
+    assert_eq!(units_at(&admission.no_leader), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_leaves_the_side_gate_once_its_own_shard_has_a_leader() {
+    let admission = Arc::new(Admission::new());
+    let write = |_| stuck_write(Arc::clone(&admission), Arc::default());
+    let _to_dead_shard: JoinSet<_> = (0..2 * UNITS_MAX).map(write).collect();
+    sleep(TICK).await;
+
+    let elected_at = Instant::now() + 4 * LEADER_CHECK_INTERVAL;
+    let lacks_leader = || Instant::now() < elected_at;
+    let send = |left_ms| std::future::ready(Ok(left_ms));
+    let mut permit = admission.admit(NewWork::KeyWrite, 0, DEADLINE_MS).await.expect("admitted");
+    let left_ms = admission.run(&mut permit, DEADLINE_MS, lacks_leader, send).await;
+
+    assert_eq!(left_ms.expect("sent"), DEADLINE_MS - 1_000);
 }

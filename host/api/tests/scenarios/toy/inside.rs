@@ -24,7 +24,7 @@ use quorate_types::workflow::{JournalPage, WorkflowFields};
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Digest, Event, EventKind, EventRevision, Faults, GroupId,
     Incarnation, Index, LoadSample, NodeId, Payload, PolicyEpoch, Reply, Request, RequestError,
-    Submission, TaskDefinition, TaskId, TaskState, Term, Time, Token, cbor,
+    ShardLayout, Submission, TaskDefinition, TaskId, TaskState, Term, Time, Token, cbor,
 };
 
 /// The reported lease term. Leases never expire here.
@@ -48,6 +48,11 @@ pub(crate) struct FakeState {
     pub(crate) not_ready: Option<String>,
     /// Whether keys under `slow/` block, like those of a group without a leader.
     pub(crate) slow: bool,
+    pub(crate) layout: ShardLayout,
+    /// The group that is reported to have no leader.
+    pub(crate) leaderless: Option<GroupId>,
+    /// If set, checks of blobs never end, and this counts them.
+    pub(crate) stuck_blob_checks: Option<usize>,
     /// Whether read barriers block, like those of a node that is cut off.
     pub(crate) is_cut_off: bool,
     /// The task whose renewals block, like those in a shard without a leader.
@@ -85,6 +90,9 @@ impl Default for FakeState {
             errors: VecDeque::new(),
             not_ready: None,
             slow: true,
+            layout: ShardLayout::ONE,
+            leaderless: None,
+            stuck_blob_checks: None,
             is_cut_off: false,
             stuck_task: None,
             barriers: Vec::new(),

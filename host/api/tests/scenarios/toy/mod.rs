@@ -193,6 +193,12 @@ impl NodeService for FakeNode {
     }
 
     fn blob_bytes(&self, digest: Digest) -> ReplyFuture<Result<u64, RequestError>> {
+        let stuck = self.inside().stuck_blob_checks;
+        if stuck.is_some() {
+            self.act(|inside| inside.stuck_blob_checks.iter_mut().for_each(|count| *count += 1));
+            return Box::pin(future::pending());
+        }
+
         let content = self.get_blob(digest);
         Box::pin(async move { Ok(u64::try_from(content.await?.len()).unwrap_or(u64::MAX)) })
     }
@@ -245,7 +251,11 @@ impl NodeService for FakeNode {
     }
 
     fn layout(&self) -> ShardLayout {
-        ShardLayout::ONE
+        self.inside().layout
+    }
+
+    fn has_leader(&self, group: quorate_types::GroupId) -> bool {
+        self.inside().leaderless != Some(group)
     }
 
     fn kv_watch(&self, watch: KvWatch) -> Box<dyn Source<Result<Changes, RequestError>>> {

@@ -252,6 +252,11 @@ pub trait NodeService: Send + Sync + 'static {
         None
     }
 
+    /// Whether this node knows a leader of the group that can commit. This is only a hint.
+    fn has_leader(&self, _group: crate::GroupId) -> bool {
+        true
+    }
+
     /// Returns the cluster's shard layout.
     fn layout(&self) -> ShardLayout;
 
