@@ -22,6 +22,7 @@ use crate::args::strings::to_strings;
 use crate::exit::{Exit, fatal};
 use crate::output::progress::Progress;
 use crate::output::{Table, comma_list, notice, quote};
+use crate::plugin::warn_of_fake_network;
 use quorate_client::{PolicyOptions, PolicySource};
 use quorate_node::conformance::{agent_name, exported_world, world_of};
 use quorate_node::program_name;
@@ -103,6 +104,7 @@ impl Session<'_> {
         let source = self.source_of(component, None).await?;
         if let PolicySource::Component(bytes, _name) = &source {
             check_is_agent(component, bytes)?;
+            warn_of_fake_network(component, bytes);
         }
         let plugin = match (plugin, &source) {
             (Some(plugin), _) => plugin.to_owned(),

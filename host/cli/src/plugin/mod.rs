@@ -8,10 +8,16 @@ mod tools;
 
 use std::path::Path;
 
+use memchr::memmem;
 use project::Project;
 use quorate_types::plugin::Version;
 
-use crate::output::quote;
+use crate::output::{quote, warn};
+
+const CORE_MODULE_HEADER: &[u8] = b"\0asm\x01\0\0\0";
+/// Go's linker keeps this function only if the program can dial. Its name is in the table for stack
+/// traces, which stripping does not remove.
+const GO_FAKE_DIAL: &[u8] = b"net.fakeConnect";
 
 #[derive(Clone, Debug)]
 pub(crate) struct PluginRef {
@@ -58,6 +64,18 @@ pub(crate) fn read_for_upload(file: &Path) -> anyhow::Result<Vec<u8>> {
         return Ok(source::Worker::new(file, None).build()?.component);
     }
     if file.exists() && !file.is_dir() { crate::input::bytes(file) } else { read(file) }
+}
+
+/// Warns of a plain Go program that dials. Its failures never reach the node, which could explain
+/// them. A build of the Go template is a component, and has real HTTP.
+pub(crate) fn warn_of_fake_network(name: impl std::fmt::Display, program: &[u8]) {
+    if program.starts_with(CORE_MODULE_HEADER) && memmem::find(program, GO_FAKE_DIAL).is_some() {
+        warn(format!(
+            "{name} cannot reach any host: with GOOS=wasip1, Go only simulates a network in memory, \
+             so `net` and `net/http` report \"connection refused\" without asking the node. For HTTP, \
+             use the Go template: quorate plugin new NAME --world agent --lang go"
+        ));
+    }
 }
 
 #[cfg(test)]

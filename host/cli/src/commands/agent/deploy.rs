@@ -30,8 +30,8 @@ use crate::commands::{Session, consistency, or_dash, prior_state};
 use crate::deadline;
 use crate::exit::{Exit, fatal};
 use crate::output::{Table, comma_list, notice, quote, warn};
-use crate::plugin::PluginRef;
 use crate::plugin::source::is_source;
+use crate::plugin::{PluginRef, warn_of_fake_network};
 
 const CHECKING: &str = "note: waiting for the leader to compile and check the component";
 /// A component of this size compiles in a second or two.
@@ -154,6 +154,7 @@ impl Session<'_> {
             },
         };
         check_is_agent(component, &bytes)?;
+        warn_of_fake_network(component, &bytes);
         apply_options(&bytes, args, spec);
         let has_source = Source::read(&bytes).is_ok_and(|source| source.is_some());
         if name.is_none() && (has_source || bytes.len() <= COMPILED_HERE_BYTES_MAX) {

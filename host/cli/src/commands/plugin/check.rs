@@ -17,7 +17,7 @@ use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
 use crate::output::progress::Progress;
 use crate::output::{Output, Table};
-use crate::plugin::read;
+use crate::plugin::{read, warn_of_fake_network};
 
 #[derive(Serialize)]
 struct CheckReport<'a> {
@@ -31,6 +31,8 @@ pub(super) fn run(args: &CheckArgs, launch: &Launch, output: Output) -> anyhow::
     let component = read(&args.file)?;
     let world = world_of(&component)
         .map_err(|error| fatal(Exit::CheckFailed, format!("{file}: {error}"), ""))?;
+    warn_of_fake_network(&file, &component);
+
     let progress = Progress::spinner(&format!("checking {file}"));
     let mut checks = match world {
         World::Balancer => check_balancer(&component, args.config.as_bytes())?,

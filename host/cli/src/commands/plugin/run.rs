@@ -19,11 +19,13 @@ use crate::commands::agent::{check_is_agent, instance};
 use crate::commands::content;
 use crate::exit::{Exit, fatal};
 use crate::output::{self, Output, notice, raw};
-use crate::plugin::read;
+use crate::plugin::{read, warn_of_fake_network};
 
 pub(super) fn run(args: &RunArgs, output: Output) -> anyhow::Result<()> {
     let component = read(&args.component)?;
     check_is_agent(&args.component.to_string_lossy(), &component)?;
+    warn_of_fake_network(args.component.display(), &component);
+
     let work = Work {
         kind: if args.task || args.session.is_some() { WorkKind::Task } else { WorkKind::Call },
         id: "local".to_owned(),

@@ -24,6 +24,7 @@ use crate::commands::{now, warn_of_capabilities};
 use crate::exit::{Exit, fatal};
 use crate::output::progress::Progress;
 use crate::output::{quote, warn};
+use crate::plugin::warn_of_fake_network;
 
 pub(super) async fn check(
     client: &Client,
@@ -173,6 +174,7 @@ impl<'a> Checker<'a> {
     ) -> anyhow::Result<()> {
         warn_of_capabilities(spec.capabilities.as_ref().map_or(&[], |set| set.names()));
         let component = self.component(digest, "agent")?;
+        warn_of_fake_network(format_args!("deployment {id}"), component);
         let declared = self.agents.check(component, spec).map_err(anyhow::Error::msg)?;
 
         if let Some((old, new)) = self.live.plugins.get(id).zip(declared) {
