@@ -30,6 +30,7 @@ fn assert_reported(lang: &str, files: [&str; 2], functions: [&str; 2], statement
         let report = String::from_utf8_lossy(&output.stdout);
         assert_eq!(output.status.code(), Some(7), "{output:?}");
         assert_mentions(&report, &[MESSAGE, file, &location(&dir, file)]);
+        assert!(lang != "js" || !report.contains("panicked"), "{report}");
     }
 }
 
