@@ -41,6 +41,7 @@ struct Record {
     epoch: PolicyEpoch,
     chosen: AgentId,
     ended: Option<FinishedAttempt>,
+    status: Option<u16>,
 }
 
 /// A sample of recent decisions.
@@ -116,8 +117,14 @@ impl Recorder {
         Some(number)
     }
 
-    /// Records the outcome and latency of a decision, if it is in the sample.
-    pub fn ended(&mut self, number: Option<u64>, took_us: u64, outcome: Outcome) {
+    /// Records the outcome, latency and HTTP status of a decision, if it is in the sample.
+    pub fn ended(
+        &mut self,
+        number: Option<u64>,
+        took_us: u64,
+        outcome: Outcome,
+        status: Option<u16>,
+    ) {
         let record = number.and_then(|number| self.records.get_mut(&number));
         let Some(record) = record else { return };
         let how = match outcome {
@@ -128,6 +135,7 @@ impl Recorder {
             Outcome::Unused => AttemptOutcome::Unused,
         };
         record.ended = Some(FinishedAttempt { took_us, how });
+        record.status = status;
     }
 
     fn is_sampled(&self, number: u64) -> bool {
@@ -199,6 +207,7 @@ impl Record {
             epoch: choice.epoch,
             chosen,
             ended: None,
+            status: None,
         }
     }
 
@@ -228,6 +237,7 @@ impl Record {
         detailed.details = details;
         detailed.entry_labels.clone_from(&self.entry_labels);
         detailed.attributes.clone_from(&self.attributes);
+        detailed.status = self.status;
         detailed
     }
 }
@@ -257,7 +267,8 @@ mod tests {
             Arc::new(Requirements { namespace: "n".to_owned(), ..Requirements::default() });
         let first = pool.choose(None, 0).expect("non-empty pool");
         let number = recorder.decided(&wanted, &pool, &first, &work_at(Time(0)));
-        recorder.ended(number, 70, Outcome::Ok);
+        recorder.ended(number, 70, Outcome::Ok, Some(204));
+        assert_eq!(recorder.newest(Time(0), 1)[0].status, Some(204));
         let second = pool.choose(None, 0).expect("non-empty pool");
         recorder.decided(&wanted, &pool, &second, &work_at(Time(2_000_000)));
         let recorded = recorder.newest(Time(3_000_000), 9);

@@ -8,7 +8,7 @@ use quorate_types::agent_log::LogLine;
 use quorate_types::member::Labels;
 use quorate_types::policy_slot::{PolicyKind, is_scoped};
 use quorate_types::replay::{
-    DetailedDecision, EndpointSnapshot, RecordedDecision, RecordedEndpoint,
+    AttemptOutcome, DetailedDecision, EndpointSnapshot, FinishedAttempt, RecordedEndpoint,
 };
 use quorate_types::routing::WorkInputs;
 use quorate_types::view::PolicyView;
@@ -145,7 +145,7 @@ fn explain_table(nodes: &[History]) -> Table {
     for History { url, decisions, .. } in nodes {
         for record in decisions {
             for (index, seen) in record.decision.endpoints.iter().enumerate() {
-                let mut cells = Vec::from(row(url, &record.decision, seen));
+                let mut cells = Vec::from(row(url, record, seen));
                 if has_inputs {
                     let endpoint = record.details.get(index);
                     let is_chosen = seen.agent == record.decision.chosen;
@@ -162,13 +162,22 @@ fn explain_table(nodes: &[History]) -> Table {
     table
 }
 
-fn row(url: &str, record: &RecordedDecision, seen: &EndpointSnapshot) -> [String; 11] {
+fn outcome(ended: Option<FinishedAttempt>, status: Option<u16>) -> String {
+    match (ended, status) {
+        (None, _) => "in flight".to_owned(),
+        // A policy sees every 4xx as a refusal without a latency, but the server did respond.
+        (Some(FinishedAttempt { how: AttemptOutcome::Refused, .. }), Some(status)) => {
+            format!("HTTP {status}")
+        }
+        (Some(end), _) => format!("{:?} after {}", end.how, latency(end.took_us)),
+    }
+}
+
+fn row(url: &str, detailed: &DetailedDecision, seen: &EndpointSnapshot) -> [String; 11] {
+    let record = &detailed.decision;
     let is_chosen = seen.agent == record.chosen;
-    let outcome = match record.ended {
-        Some(end) if is_chosen => format!("{:?} after {}", end.how, latency(end.took_us)),
-        None if is_chosen => "in flight".to_owned(),
-        Some(_) | None => String::new(),
-    };
+    let outcome = if is_chosen { outcome(record.ended, detailed.status) } else { String::new() };
+
     [
         url.trim_start_matches("http://").to_owned(),
         format!("{} ms", record.ago_ms),
@@ -216,4 +225,17 @@ fn work_inputs(record: &DetailedDecision) -> String {
     words.extend(pairs("entry:", &record.entry_labels));
     words.extend((!prefix.is_empty()).then(|| format!("prefix={}x{block_bytes}B", prefix.len())));
     words.join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_error_is_shown_as_its_status() {
+        let refused = Some(FinishedAttempt { took_us: 0, how: AttemptOutcome::Refused });
+
+        assert_eq!(outcome(refused, Some(404)), "HTTP 404");
+        assert!(outcome(refused, None).starts_with("Refused"));
+    }
 }

@@ -52,7 +52,7 @@ impl Calls {
         }
 
         if let Some(recorder) = self.recorder.get_mut(attempt.scope) {
-            recorder.ended(attempt.recorded, ended.latency_us, outcome);
+            recorder.ended(attempt.recorded, ended.latency_us, outcome, attempt.status);
         }
         let Some(decided) = attempt.decided else { return Some((attempt.target, attempt.epoch)) };
         // If the pool has been closed, no policy is left to observe the outcome.

@@ -342,7 +342,7 @@ impl Placement {
         }
 
         if let Some(recorder) = self.recorder.get_mut(pick.scope) {
-            recorder.ended(pick.recorded, took_us, outcome);
+            recorder.ended(pick.recorded, took_us, outcome, None);
         }
         if let Some(pool) = self.pools.of(pick.pool) {
             pool.close(pick.decided, took_us, outcome);

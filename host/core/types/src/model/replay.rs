@@ -50,6 +50,10 @@ pub struct DetailedDecision {
     /// the policy allows it.
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     pub attributes: Labels,
+    /// The status of the agent's HTTP response, once the attempt has ended. A policy observes any 4xx
+    /// status as the outcome `refused`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<u16>,
 }
 
 impl From<RecordedDecision> for DetailedDecision {
@@ -61,6 +65,7 @@ impl From<RecordedDecision> for DetailedDecision {
             details: Vec::new(),
             entry_labels: Labels::new(),
             attributes: Labels::new(),
+            status: None,
         }
     }
 }
