@@ -141,10 +141,6 @@ impl Connection {
         Self { api, access, outbox, work, in_flight, bound: Mutex::default(), origin, trace }
     }
 
-    fn has_valid_token(&self) -> bool {
-        self.access.check_valid(&self.api).is_ok()
-    }
-
     async fn handle_frames(
         self: &Arc<Self>,
         buffer: &mut BytesMut,
@@ -389,7 +385,7 @@ impl Connection {
 
     /// Withholds a reply that is ready only after the token has ended.
     async fn put(&self, write: impl FnOnce(&mut BytesMut)) {
-        if self.has_valid_token() {
+        if self.work.has_valid_token() {
             self.outbox.put(write).await;
         }
     }

@@ -92,7 +92,7 @@ async fn read_requests(
     running: &mut Running,
 ) -> Result<(), StreamError> {
     let mut buffer = BytesMut::new();
-    while connection.has_valid_token() {
+    while connection.work.has_valid_token() {
         connection.handle_frames(&mut buffer, running).await?;
 
         buffer.reserve(READ_BYTES);

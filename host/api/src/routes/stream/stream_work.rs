@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,6 +42,8 @@ pub(super) struct InFlight {
     outbox: Arc<Outbox>,
     permits: Arc<Semaphore>,
     proxy: ProxyRequests,
+    /// A withheld reply leaves a gap, so a token that becomes valid again must not revive the stream.
+    has_token_ended: AtomicBool,
     /// Dropping a request's sender cancels it.
     cancels: Mutex<BTreeMap<u64, oneshot::Sender<()>>>,
 }
@@ -49,7 +52,15 @@ impl InFlight {
     pub(super) fn new(api: Shared, access: Access, outbox: Arc<Outbox>) -> Self {
         let permits = Arc::new(Semaphore::new(WORK_PERMITS_MAX));
         let proxy = ProxyRequests::new(Arc::clone(&api), access.clone());
-        Self { api, access, outbox, permits, proxy, cancels: Mutex::default() }
+        let has_token_ended = AtomicBool::new(false);
+        Self { api, access, outbox, permits, proxy, has_token_ended, cancels: Mutex::default() }
+    }
+
+    pub(super) fn has_valid_token(&self) -> bool {
+        if self.access.check_valid(&self.api).is_err() {
+            self.has_token_ended.store(true, Ordering::Relaxed);
+        }
+        !self.has_token_ended.load(Ordering::Relaxed)
     }
 
     pub(super) async fn call(
@@ -155,7 +166,7 @@ impl InFlight {
             };
             this.cancel(id);
             // A poll has checked the token when it took its work, which cannot be taken back now.
-            if has_work(&answer) || this.access.check_valid(&this.api).is_ok() {
+            if has_work(&answer) || this.has_valid_token() {
                 this.outbox.put_with(urgency, |out| put(out, &answer)).await;
             }
             drop(permit);
