@@ -15,6 +15,8 @@
 //!
 //! A call may run for minutes, so calls pass no gate and only have a limit.
 
+mod permit;
+
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -27,6 +29,8 @@ use quorate_types::metrics::Page;
 use quorate_types::stream_protocol::permits_for;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, sleep};
+
+pub(crate) use self::permit::Permit;
 
 /// Units in flight behind a gate: enough to fill a group commit, and few enough to apply in a
 /// fraction of an election timeout. Further requests wait.
@@ -61,6 +65,8 @@ const OVERLOAD_WAIT: Duration = Duration::from_millis(500);
 /// Overload also starts when a request times out after at least this wait in a queue that moves.
 const LONG_WAIT: Duration = Duration::from_secs(2);
 const RETRY_AFTER_MS: u64 = 1_000;
+/// The tickets of new requests start here, behind those of all requests that return from a side gate.
+const NEW_TICKETS: u64 = 1 << 63;
 
 /// Permits for calls in flight: 512 MiB of bodies, or half of the node's mailbox. Further calls are
 /// refused at once.
@@ -117,9 +123,9 @@ impl Admission {
         bytes: usize,
         deadline_ms: u64,
     ) -> Result<Permit, RequestError> {
-        let units = 1 + bytes / UNIT_BYTES;
-        let mut permit = Permit { work, units, tasks: None, place: None, waited: Duration::ZERO };
+        let mut permit = Permit::new(work, 1 + bytes / UNIT_BYTES);
         permit.move_to(self.main_gate(work), deadline_ms).await?;
+        permit.was_admitted = true;
         Ok(permit)
     }
 
@@ -129,7 +135,14 @@ impl Admission {
         permit: &mut Permit,
         deadline_ms: u64,
     ) -> Result<(), RequestError> {
-        permit.move_to(&self.input_blobs, deadline_ms).await
+        // A wait for each task of a batch would leave no time for those without a blob.
+        if permit.lacks_blobs {
+            return Err(busy(self.input_blobs.what));
+        }
+
+        let moved = permit.move_to(&self.input_blobs, deadline_ms).await;
+        permit.lacks_blobs = moved.is_err();
+        moved
     }
 
     /// Calls `send` with the time that is left, once the request has a place: at its main gate, or
@@ -306,11 +319,13 @@ impl Gate {
         Arc::new(Self { what, waiting_units_max, state: Mutex::default() })
     }
 
-    /// Returns a place, and the time that the request has waited for it.
+    /// Returns a place, and the time that the request has waited for it. A request that
+    /// `was_admitted` before has had its wait, and goes ahead of the new ones.
     async fn enter(
         self: &Arc<Self>,
         units: usize,
         tasks: Option<usize>,
+        was_admitted: bool,
         deadline: Duration,
     ) -> Option<(Place, Duration)> {
         let (place, admitted, timeout) = {
@@ -324,7 +339,7 @@ impl Gate {
                 return None;
             }
 
-            let (ticket, admitted) = state.enqueue(units, tasks);
+            let (ticket, admitted) = state.enqueue(units, tasks, was_admitted);
             // An admitted request needs some of its time, or it would end in doubt.
             let most = deadline * 3 / 4;
             let timeout = if state.is_overloaded() { most.min(OVERLOAD_WAIT) } else { most };
@@ -380,17 +395,23 @@ impl GateState {
         true
     }
 
-    fn enqueue(&mut self, units: usize, tasks: usize) -> (u64, oneshot::Receiver<()>) {
+    fn enqueue(
+        &mut self,
+        units: usize,
+        tasks: usize,
+        was_admitted: bool,
+    ) -> (u64, oneshot::Receiver<()>) {
         let (admitted, receiver) = oneshot::channel();
         self.next_ticket += 1;
-        self.waiting.insert(self.next_ticket, Waiter { units, tasks, admitted });
+        let ticket = if was_admitted { self.next_ticket } else { NEW_TICKETS + self.next_ticket };
+        self.waiting.insert(ticket, Waiter { units, tasks, admitted });
         self.waiting_units += units;
         let length = self.waiting.len();
         if length > SHORT_QUEUE && self.long_queue.is_none() {
             self.long_queue =
                 Some(LongQueue { since: Instant::now(), length, units: 0, standing: 0 });
         }
-        (self.next_ticket, receiver)
+        (ticket, receiver)
     }
 
     fn admit_waiting(&mut self) {
@@ -406,62 +427,6 @@ impl GateState {
             }
         }
         self.long_queue = None;
-    }
-}
-
-/// An admitted request, which has a place at one gate at a time.
-pub(crate) struct Permit {
-    work: NewWork,
-    units: usize,
-    /// `None` until the body is parsed.
-    tasks: Option<usize>,
-    /// `None` between two gates.
-    place: Option<Place>,
-    waited: Duration,
-}
-
-impl Permit {
-    fn is_at(&self, gate: &Arc<Gate>) -> bool {
-        self.place.as_ref().is_some_and(|place| Arc::ptr_eq(&place.gate, gate))
-    }
-
-    async fn move_to(&mut self, gate: &Arc<Gate>, deadline_ms: u64) -> Result<(), RequestError> {
-        if self.is_at(gate) {
-            return Ok(());
-        }
-
-        self.place = None;
-        let started = Instant::now();
-        let time_left = Duration::from_millis(self.time_left_ms(deadline_ms));
-        let Some((place, waited)) = gate.enter(self.units, self.tasks, time_left).await else {
-            // A batch goes on with its other tasks, in the time that is left.
-            self.waited += started.elapsed();
-            gate.state.lock().refused += 1;
-            return Err(busy(gate.what));
-        };
-
-        self.place = Some(place);
-        self.waited += waited;
-        Ok(())
-    }
-
-    /// Replaces the estimate of the request's tasks with their number.
-    pub(crate) fn count_tasks(&mut self, tasks: usize) {
-        let tasks = tasks.min(TASKS_MAX / 2);
-        self.tasks = Some(tasks);
-
-        let Some(place) = &mut self.place else { return };
-        let mut state = place.gate.state.lock();
-        state.tasks = state.tasks - place.tasks + tasks;
-        state.latest_batch = tasks;
-        place.tasks = tasks;
-        state.admit_waiting();
-    }
-
-    /// The part of a deadline that is left after the waits at the gates.
-    pub(crate) fn time_left_ms(&self, deadline_ms: u64) -> u64 {
-        let waited_ms = u64::try_from(self.waited.as_millis()).unwrap_or(u64::MAX);
-        deadline_ms.saturating_sub(waited_ms).max(1)
     }
 }
 

@@ -216,3 +216,44 @@ async fn write_leaves_the_side_gate_once_its_own_shard_has_a_leader() {
 
     assert_eq!(left_ms.expect("sent"), DEADLINE_MS - 1_000);
 }
+
+/// Takes all units of the submissions' gate.
+async fn fill(admission: &Admission) -> Vec<Permit> {
+    let mut permits = Vec::new();
+    for _unit in 0..UNITS_MAX {
+        permits.push(admission.admit(NewWork::Submission, 0, DEADLINE_MS).await.expect("a place"));
+    }
+    permits
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_waits_only_once_for_a_full_gate_of_blobs() {
+    let admission = Admission::new();
+    let mut fetching = fill(&admission).await;
+    for permit in &mut fetching {
+        admission.admit_to_blobs(permit, DEADLINE_MS).await.expect("a place");
+    }
+
+    let mut batch = admission.admit(NewWork::Submission, 0, DEADLINE_MS).await.expect("a place");
+    for _task in 0..10 {
+        admission.admit_to_blobs(&mut batch, DEADLINE_MS).await.expect_err("a full gate");
+    }
+    assert_eq!(batch.time_left_ms(DEADLINE_MS), DEADLINE_MS / 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn submission_returns_from_its_blobs_ahead_of_new_ones() {
+    let admission = Admission::new();
+    let mut early = admission.admit(NewWork::Submission, 0, DEADLINE_MS).await.expect("a place");
+    admission.admit_to_blobs(&mut early, DEADLINE_MS).await.expect("a place");
+    let mut running = fill(&admission).await;
+
+    let (late, returned, ()) = tokio::join!(
+        biased;
+        admission.admit(NewWork::Submission, 0, DEADLINE_MS),
+        admission.run(&mut early, DEADLINE_MS, || false, |_left_ms| async { Ok(()) }),
+        async { drop(running.pop()) },
+    );
+    assert_eq!(returned, Ok(()));
+    assert!(late.is_err(), "only one place was freed");
+}
