@@ -149,7 +149,8 @@ impl Lane {
         let wait_ms = match (is_buffered, ids.len()) {
             (false, _) => LANES[self.number],
             (true, 1) => LANES[self.number].min(BUFFERED_SINGLE_WAIT_MS),
-            (true, _) => LANES[self.number].min(BUFFERED_WAIT_MS),
+            // A request costs its node in proportion to its tasks.
+            (true, count) => LANES[self.number].min(BUFFERED_WAIT_MS.max(count as u64 / 2)),
         };
 
         let body = json!({ "ids": ids, "wait_ms": wait_ms });

@@ -121,7 +121,9 @@ export class SharedWaits {
 
   async #request(group: WaitGroup, laneMs: number, signal: AbortSignal): Promise<void> {
     const isBuffered = !this.#streaming.isUsable;
-    const bufferedMs = group.size === 1 ? BUFFERED_LONE_WAIT_MS : BUFFERED_WAIT_MS;
+    // A request costs its node in proportion to its tasks.
+    const sharedMs = Math.max(BUFFERED_WAIT_MS, Math.floor(group.size / 2));
+    const bufferedMs = group.size === 1 ? BUFFERED_LONE_WAIT_MS : sharedMs;
     const waitMs = isBuffered ? Math.min(laneMs, bufferedMs) : laneMs;
     const greetingMs = isBuffered ? undefined : GREETING_MS;
 

@@ -167,7 +167,8 @@ class WaitLanes:
         elif len(request.waits) == 1:
             seconds = min(seconds, _BUFFERED_LONE_WAIT_MAX)
         else:
-            seconds = min(seconds, _BUFFERED_WAIT_MAX)
+            # A request costs its node in proportion to its tasks.
+            seconds = min(seconds, max(_BUFFERED_WAIT_MAX, len(request.waits) / 2000))
 
         attempts = itertools.count()
         node = self._http.preferred
