@@ -4,6 +4,7 @@ Usage: with_cluster.py QUORATE COMMAND...
 
 The command gets QUORATE_URL, QUORATE_TOKEN and QUORATE_CA_CERT, and a saved context. A test kills a
 node through QUORATE_TEST_PIDS, which lists the nodes' process ids in the order of their URLs.
+Of the `QUORATE_` variables, the nodes get only those that start with `QUORATE_PLUGINS_`.
 """
 
 import json
@@ -103,7 +104,8 @@ class Cluster:
 
 
 def main(quorate: str, command: list[str], home: Path, stack: ExitStack) -> int:
-    cluster = Cluster(quorate, home, stack)
+    plugins = {name: it for name, it in os.environ.items() if name.startswith("QUORATE_PLUGINS_")}
+    cluster = Cluster(quorate, home, stack, plugins)
     env = cluster.env | cluster.settings
     env["PATH"] = f"{Path(quorate).parent}{os.pathsep}{env['PATH']}"
     env["QUORATE_TEST_PIDS"] = ",".join(str(node.pid) for node in cluster.nodes.values())

@@ -84,6 +84,8 @@ class Proxied(unittest.TestCase):
     """The checks that every configuration passes."""
 
     scheme = "http"
+    # By default, nginx refuses an upload of the size of an interpreter.
+    passes_large_bodies = False
     folder: Path
 
     @classmethod
@@ -154,13 +156,19 @@ class Proxied(unittest.TestCase):
     def test_tour(self) -> None:
         readme = (REPOSITORY / "README.md").read_text()
         tour = readme.split("\n## Five-minute tour")[1].split("\n## ")[0]
+        expected = ["HELLO", "AGAIN", "round-robin", "call 3", "I hold the lock"]
+        if self.passes_large_bodies:
+            expected.append("HOSTED")
+        else:
+            tour = tour.split("### Move the worker into the cluster")[0]
+
         (self.folder / "worker.py").write_text(blocks(tour, "python")[0])
         # The cluster is running, and the client is importable.
         lines = "".join(blocks(tour, "sh")[1:]).replace(".venv/bin/python", sys.executable)
         script = "\n".join(line for line in lines.splitlines() if "pip install" not in line)
         output = self.sh(f"trap 'kill $! 2>/dev/null || true' EXIT\n{script}\nwait")
-        for expected in ["HELLO", "AGAIN", "round-robin", "call 3", "I hold the lock"]:
-            self.assertIn(expected, output)
+        for text in expected:
+            self.assertIn(text, output)
 
     def test_python_watches_keys_and_tasks(self) -> None:
         with Client() as client:
@@ -239,6 +247,7 @@ class Balanced(Proxied):
 
 class Manual(Proxied):
     scheme = "https"
+    passes_large_bodies = True
 
     @classmethod
     def config(cls, port: int) -> str:
