@@ -216,6 +216,11 @@ fn users_text_cannot_forge_output() {
         .run(&format!("cat '{component}' > p.wasm && {sign} && quorate plugin inspect p.wasm"));
     let inspected = inspected.is(0).prints(r"x\npublisher  good").out;
     assert_eq!(inspected.lines().filter(|line| line.starts_with("publisher")).count(), 1);
+    shell.write("my worker.py", "worker.run()");
+    shell
+        .run("quorate plugin sign 'my worker.py' --version 1.0.0")
+        .is(7)
+        .says("build 'my worker.py'");
     shell.write("my plugin; x.wasm", "no component");
     shell.run("quorate plugin bench 'my plugin; x.wasm'").says("check 'my plugin; x.wasm'");
 }

@@ -17,6 +17,7 @@ use crate::context;
 use crate::exit::{Exit, fatal};
 use crate::output::{Output, Table, notice, quote};
 use crate::plugin::read;
+use crate::plugin::source::is_source;
 
 /// Output of `plugin inspect`.
 #[derive(Serialize)]
@@ -64,6 +65,13 @@ fn optional_grants(component: &[u8], world: &str) -> BTreeSet<String> {
 
 pub(super) fn sign(args: &SignArgs, output: Output) -> anyhow::Result<()> {
     let SignArgs { file, key, version, name, grants } = args;
+    if is_source(file) {
+        let message =
+            format!("{} is a worker's source; only a component can be signed", file.display());
+        let next = format!("quorate plugin build {}", quote(file.display()));
+        return Err(fatal(Exit::CheckFailed, message, next));
+    }
+
     let component = read(file)?;
     let key = match key {
         Some(key) => key.clone(),
