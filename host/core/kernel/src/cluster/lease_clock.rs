@@ -63,10 +63,18 @@ impl LeaseClock {
     }
 
     /// Handles a leader's answer. Returns whether it ends a lapse.
-    pub(super) fn confirm(&mut self, sent_at: Time, groups: &[GroupId]) -> bool {
+    ///
+    /// A lease can also end for other reasons than its term, of which only the updates tell. So the
+    /// answer counts no further than `informed_until`.
+    pub(super) fn confirm(
+        &mut self,
+        sent_at: Time,
+        informed_until: Time,
+        groups: &[GroupId],
+    ) -> bool {
         for group in groups {
             let confirmed = self.confirmed.entry(*group).or_default();
-            *confirmed = (*confirmed).max(sent_at);
+            *confirmed = (*confirmed).max(sent_at.min(informed_until));
         }
         let before = self.lapsed.len();
         self.lapsed.retain(|group, since| !groups.contains(group) || sent_at < *since);

@@ -13,7 +13,7 @@ use quorate_membership::Status;
 use quorate_types::{AgentId, EventKind, GroupId, Index, NodeId, TaskId, Time, cbor};
 
 use super::lease_clock::LeaseClock;
-use super::workers::{GroupLeader, Update, Upstream, send, slot};
+use super::workers::{GroupLeader, HEARTBEAT, Update, Upstream, send, slot};
 use crate::context::Ctx;
 use crate::frame::Response;
 use crate::frame::{Fetch, MirrorFrame};
@@ -72,6 +72,8 @@ pub(super) struct Mirror {
     upstream: Upstream,
     /// The time from which the copy is stale, until it is.
     fresh_until: Option<Time>,
+    /// The time of the last part of an update.
+    heard_at: Time,
     inputs: VecDeque<Input>,
     barriers: VecDeque<(u64, PendingId)>,
     last_barrier: u64,
@@ -96,6 +98,7 @@ impl Mirror {
             must_fetch: false,
             upstream: Upstream::default(),
             fresh_until: None,
+            heard_at: Time::ZERO,
             inputs: VecDeque::new(),
             barriers: VecDeque::new(),
             last_barrier: 0,
@@ -160,8 +163,16 @@ impl Mirror {
     }
 
     pub(super) fn on_pong(&mut self, cx: &Ctx<'_>, sent_at: Time, groups: &[GroupId]) {
+        let now = cx.now.mono;
+
+        // The leader answers, so a server whose heartbeat is overdue is not worth waiting for.
+        let is_overdue = now > self.heard_at + (HEARTBEAT + RETRY_INTERVAL) * self.backoff;
+        if is_overdue && let Some(session) = self.session.as_mut().filter(|one| one.has_updated) {
+            session.expires_at = now;
+        }
+
         // The leases that this worker gave up may still be valid, and a new session lists them.
-        if self.clock.confirm(sent_at.min(cx.now.mono), groups) {
+        if self.clock.confirm(sent_at.min(now), self.heard_at + HEARTBEAT, groups) {
             self.session = None;
         }
     }
@@ -282,6 +293,7 @@ impl Mirror {
         else {
             return;
         };
+        self.heard_at = cx.now.mono;
         session.sequence += 1;
         (session.expires_at, session.retry_at) = (cx.now.mono + SILENCE_MAX * self.backoff, None);
         session.received.extend_from_slice(bytes);

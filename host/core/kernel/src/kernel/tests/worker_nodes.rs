@@ -407,6 +407,24 @@ fn cut_off_worker_stops_its_work_when_the_lease_runs_out_and_recovers() {
 }
 
 #[test]
+fn pings_do_not_prolong_a_lease_whose_end_the_worker_has_missed() {
+    // The worker pings in one of these windows, in which it gets no updates.
+    for tenths in 0..25 {
+        let mut nodes = Nodes::new(ShardLayout::ONE);
+        let task = nodes.submit(NODE, "echo");
+        nodes.advance(SECOND * tenths / 10);
+        nodes.cut_links.insert((SERVERS[1], HOST));
+        nodes.reply(NODE, Request::Cancel(task));
+
+        let reachable = SECOND * 14 / 10;
+        nodes.advance(reachable);
+        nodes.cut.insert(HOST);
+        nodes.advance(LEASE_TTL - reachable + SECOND + SECOND / 5);
+        assert_eq!(nodes.work.len(), 0, "after {tenths} tenths of a second");
+    }
+}
+
+#[test]
 fn external_worker_gets_each_lease_once_at_any_worker_node() {
     for layout in layouts() {
         let mut nodes = Nodes::new(layout);
