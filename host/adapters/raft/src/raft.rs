@@ -171,6 +171,8 @@ pub(crate) struct Inner<RT: AsyncRuntime, D: Disk> {
     pub(crate) changing_members: Arc<AtomicBool>,
     pub(crate) faults: Faults,
     stop: Mutex<Option<OneshotTx<RT, ()>>>,
+    /// The target of the latest leadership transfer, and the time at which that is given up.
+    transfer: Mutex<Option<(NodeId, RT::Instant)>>,
     ended: <RT::Watch as Watch>::Receiver<bool>,
 }
 
@@ -261,6 +263,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
             changing_members,
             faults,
             stop,
+            transfer: Mutex::new(None),
             ended,
         };
         Ok(Self { inner: Arc::new(inner) })
@@ -361,6 +364,10 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         let next = self.inner.slot.current();
         let (own, outbox) = (self.inner.node, &self.inner.outbox);
         let next = next.and_then(|instance| successor::best_successor(&instance, own, outbox));
+        // A drain may just have begun a transfer. A second successor would depose the first.
+        let begun = self.inner.transfer.lock().filter(|(_to, until)| RT::Instant::now() < *until);
+        let next = next.map(|best| begun.map_or(best, |(to, _until)| to));
+
         if let Some(next) = next
             && let Err(error) = self.transfer_to(next).await
         {

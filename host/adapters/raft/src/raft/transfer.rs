@@ -104,10 +104,13 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
                 return Err(TransferError::NotVoter(to));
             }
         }
-        instance.trigger().transfer_leader(to.0).await.map_err(|_ended| TransferError::Stopped)?;
-        let moved = server.wait_until(|server| server.current_leader == Some(to.0));
+
         // Allow one election timeout for the voter to flush its log, and one for the election.
         let timeout = self.inner.profile.timing().election_max() * 2;
+        *self.inner.transfer.lock() = Some((to, RT::Instant::now() + timeout));
+
+        instance.trigger().transfer_leader(to.0).await.map_err(|_ended| TransferError::Stopped)?;
+        let moved = server.wait_until(|server| server.current_leader == Some(to.0));
         match RT::timeout(timeout, moved).await {
             Ok(Ok(_leads)) => Ok(()),
             Ok(Err(_ended)) => Err(TransferError::Stopped),
