@@ -106,6 +106,8 @@ class Cluster:
             "QUORATE_NODE_DRAIN_TIMEOUT_S": DRAIN_TIMEOUT,
             # Every chat moves to disk between its turns, as a month's chats would.
             "QUORATE_CLUSTER_SESSIONS_MIB": "4KiB",
+            # The default takes over an hour to fill, during which the memory grows by design.
+            "QUORATE_CLUSTER_COMPLETED_TASKS_MIB": "4MiB",
             "QUORATE_PLUGINS_UNSIGNED": "true",
             "QUORATE_PLUGINS_HTTP": ",".join(self.allowed_hosts),
             "QUORATE_PLUGINS_CACHE_DIR": str(self._options.cache / "compiled"),
