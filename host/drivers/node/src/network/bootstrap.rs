@@ -29,6 +29,10 @@ use crate::error::StartError;
 
 /// The time for all answers. A new node answers after one sync.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
+/// A node takes few join requests from one host, and those that this node has just sent count for
+/// this long.
+const BUSY_PAUSE: Duration = Duration::from_millis(500);
+const CONNECT_RETRIES: u32 = 3;
 
 #[derive(Serialize, Deserialize)]
 struct CreateRequest {
@@ -165,9 +169,22 @@ impl WaitingNode {
         Ok(agreed)
     }
 
+    /// Nodes that start together on one host ask in step, so each round would meet the same busy node.
+    async fn connect(&self, address: SocketAddr) -> io::Result<JoinConnection> {
+        for _retry in 0..CONNECT_RETRIES {
+            match JoinConnection::open(&self.key, address).await {
+                // A busy node closes the connection during the handshake.
+                Err(error) if error.kind() == io::ErrorKind::Other => {
+                    tokio::time::sleep(BUSY_PAUSE).await;
+                }
+                opened => return opened,
+            }
+        }
+        JoinConnection::open(&self.key, address).await
+    }
+
     async fn ask(&self, address: SocketAddr) -> Result<String, String> {
-        let connection = JoinConnection::open(&self.key, address).await;
-        let connection = connection.map_err(|error| error.to_string())?;
+        let connection = self.connect(address).await.map_err(|error| error.to_string())?;
         let own = self.transport.peer_id();
         let peer = connection.peer_id().to_owned();
 
