@@ -48,7 +48,7 @@ fn finding_agents() -> Result<(), Fault> {
     Ok(())
 }
 
-fn gathering() -> Result<(), Fault> {
+fn asking_a_swarm() -> Result<(), Fault> {
     if swarms::get_leader("indexers")?.is_some_and(|leader| leader.is_caller) {
         let ping = swarms::Message {
             capability: None,
