@@ -57,7 +57,9 @@ class Plan:
 
 def _programs(rng: random.Random, scenario: Scenario, *, pauses: bool) -> list[Node]:
     is_edited = scenario in ("entries", "events")
-    generator = TurnGenerator(rng, has_names=is_edited, is_stopped=scenario == "stop")
+    generator = TurnGenerator(
+        rng, has_names=is_edited, is_stopped=scenario == "stop", is_drained=scenario == "drain"
+    )
     editor = Editor(rng, generator)
 
     # A turn with a bug has a long back-off, which a failing step would have to wait out too.

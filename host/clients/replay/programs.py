@@ -156,10 +156,13 @@ class TurnGenerator(Generator):
     _awaited = TURN_AWAITED
     _leaves = TURN_LEAVES
 
-    def __init__(self, rng: random.Random, *, has_names: bool, is_stopped: bool) -> None:
+    def __init__(
+        self, rng: random.Random, *, has_names: bool, is_stopped: bool, is_drained: bool
+    ) -> None:
         super().__init__(rng, only_released=False)
         self._has_names = has_names
         self._is_stopped = is_stopped
+        self._has_slow_steps = is_stopped or is_drained
         if has_names:  # a loop would use each name twice
             self._excluded = {"loop"}
 
@@ -210,11 +213,11 @@ class TurnGenerator(Generator):
         if self._has_names:
             leaf = replace(leaf, name=f"{leaf.op}{leaf.id}")
 
-        # A worker takes up to 250 ms to learn of a Stop, so some steps must last longer.
+        # A worker takes up to 250 ms to act on a Stop or a drain, so some steps must last longer.
         if leaf.op == "stream":
             amounts = [5, 120, ENDLESS_MS] if self._is_stopped else [0, 5]
             return replace(leaf, amount=rng.choice(amounts), flag=False)
-        if leaf.op == "step" and self._is_stopped and rng.random() < 0.25:
+        if leaf.op == "step" and self._has_slow_steps and rng.random() < 0.25:
             return replace(leaf, amount=350)
 
         # An event whose content varies cannot be told from one that an edit has added.

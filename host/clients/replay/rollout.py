@@ -30,9 +30,10 @@ class Rollout(Driver[TurnTrial]):
         super().__init__(server, timeout, log, is_strict=True)
         self._versions = versions
         self._deploy = 0
-        # The version with which the latest worker has registered.
-        self._registered_version: str | None = None
-        # The first worker gets no answer to some writes until it drains.
+        # The version that the cluster should know the latest worker by.
+        self._version: str | None = None
+        # The first worker gets no answer to some writes until it drains, or until just before.
+        self._is_about_to_drain = asyncio.Event()
         self._is_draining = asyncio.Event()
 
     async def finish(self, interpreter: Interpreter, trials: list[TurnTrial]) -> None:
@@ -77,13 +78,18 @@ class Rollout(Driver[TurnTrial]):
             while not (new := [one for one in await self._agents() if one["id"] not in known]):
                 await asyncio.sleep(POLL_SECONDS)
 
-        self._registered_version = new[0]["spec"].get("version")
+        # A hosted worker's version follows from its code. Any other must register the given one.
+        self._version = new[0]["spec"].get("version") or self._versions[deploy]
         self._deploy = deploy
         return worker
 
     async def _drain(self, worker: Worker) -> None:
+        # No check depends on these pauses. In the first, steps begin that will run into the drain.
+        self._is_about_to_drain.set()
+        await asyncio.sleep(POLL_SECONDS)
+
+        # In the second, the worker finds its successor, so that it hands the other turns over.
         worker.drain()
-        # Nothing depends on this pause. It lets the worker find its successor, and so hand over.
         await asyncio.sleep(POLL_SECONDS)
         self._is_draining.set()
         async with asyncio.timeout(self._timeout):
@@ -106,7 +112,7 @@ class Rollout(Driver[TurnTrial]):
 
     async def _resume_paused(self, trials: list[TurnTrial]) -> None:
         """A new version resumes the runs that another has paused. Any other run needs a retry."""
-        if not (version := self._registered_version):
+        if not (version := self._version):
             path = f"/v1/tasks:retry?namespace={self._namespace}&paused=true"
             await self._server.send("POST", path)
             return
@@ -242,7 +248,7 @@ class Rollout(Driver[TurnTrial]):
         trial.park_at = None
 
         if trial.plan.scenario == "drain":
-            await self._is_draining.wait()
+            await trial.rng.choice([self._is_about_to_drain, self._is_draining]).wait()
         elif not trial.is_cancelled:
             trial.is_parked = True
             await self._set_queue(trial, "pause")
