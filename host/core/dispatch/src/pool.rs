@@ -370,7 +370,8 @@ impl Pool {
         self.choose_for(&WorkItem { rollout_key, ..WorkItem::default() }, passed)
     }
 
-    /// Like [`Self::decide`], for work that waits whatever the reason is.
+    /// Chooses an agent, for work that waits whatever the reason is. `passed` counts the choices
+    /// already skipped.
     pub fn choose_for(&mut self, work: &WorkItem<'_>, passed: u64) -> Option<Choice> {
         self.decide(work, passed).ok()
     }
