@@ -120,6 +120,10 @@ class Wheels(Installation):
         install = [".venv/bin/pip", "install", "--quiet", "--disable-pip-version-check"]
         subprocess.run([*install, *self.dist.glob("*.whl")], cwd=self.home, env=env, check=True)
 
+    def test_demo_passes(self) -> None:
+        self.add_to_path(".venv/bin")
+        print(self.output("quorate", "demo"))
+
     def test_readme_tour_runs(self) -> None:
         readme = (SOURCE / "README.md").read_text()
         tour = readme.split("\n## Five-minute tour")[1].split("\n## ")[0]
