@@ -34,13 +34,15 @@ fuzz_target!(|component: &[u8]| {
         && let Ok(mut opened) = policy.open(b"", 7)
     {
         use quorate_policy::Balancer as _;
-        // The host accepts only a choice that is in the pool.
+        // The host accepts only a choice that is in the pool. Only a policy that reads details
+        // may decline all endpoints.
+        let may_decline = opened.inputs().is_some();
         let slots = [3, 5, 9];
         let columns = vec![1; slots.len() * policy.descriptor().features.len()];
         if opened.replace(1, &slots, &columns).is_ok() {
             for key in 0..3 {
                 let Ok(picked) = opened.pick(key, 1) else { break };
-                assert!(picked.is_some_and(|slot| slots.contains(&slot)));
+                assert!(picked.map_or(may_decline, |slot| slots.contains(&slot)));
             }
         }
     }
