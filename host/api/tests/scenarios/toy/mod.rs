@@ -16,6 +16,7 @@ use quorate_types::compaction::Compaction;
 use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
 use quorate_types::health::{ClusterEvent, ClusterEventKind};
 use quorate_types::kv::{Changes, KvOperation, KvWatch};
+use quorate_types::passthrough::{Headers, ResponseHead};
 use quorate_types::service::{BorrowedFuture, ReplyFuture, Source};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
@@ -156,7 +157,8 @@ impl NodeService for FakeNode {
     fn call(&self, call: CallSpec) -> Box<dyn Source<Result<CallEvent, RequestError>>> {
         let mut inside = self.inside();
         let attempts = u32::try_from(inside.calls.len()).expect("few") + 1;
-        let done = CallEvent::Done { agent: AgentId(3), policy_epoch: PolicyEpoch(2), attempts };
+        let (agent, policy_epoch) = (AgentId(3), PolicyEpoch(2));
+        let done = CallEvent::Done { agent, policy_epoch, attempts };
         let body = call.body.clone();
         let known = |name: &str| call.capabilities.first().is_some_and(|first| first == name);
         let mut script: VecDeque<Result<CallEvent, RequestError>> = VecDeque::new();
@@ -179,6 +181,12 @@ impl NodeService for FakeNode {
                 "an agent with {:?}",
                 call.capabilities
             ))));
+        }
+
+        // A node starts every reply to an HTTP request with a head.
+        if call.http.is_some() && matches!(script.front(), Some(Ok(_))) {
+            let head = Box::new(ResponseHead::new(200, Headers::default()));
+            script.push_front(Ok(CallEvent::Head { head, agent, policy_epoch, attempts }));
         }
         inside.calls.push(call);
         drop(inside);
