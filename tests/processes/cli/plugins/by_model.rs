@@ -85,7 +85,9 @@ fn routes_by_model(lang: &str, file: &str) {
     let folder = tempfile::tempdir().expect("a folder");
     done(folder.path(), &["plugin", "new", "mine", "--lang", lang]);
     let dir = folder.path().join("mine");
-    copy(&example, &dir);
+    // The Rust example's manifest works only in the repository's workspace.
+    let sources = if lang == "rust" { "src" } else { "." };
+    copy(&example.join(sources), &dir.join(sources));
     done(&dir, &["plugin", "test"]);
 
     assert_routes(&build(folder.path(), lang, &[]));
