@@ -2,6 +2,7 @@
 
 pub mod address;
 pub mod cbor;
+pub mod early_close;
 pub mod error;
 pub mod feature_level;
 pub mod generation;

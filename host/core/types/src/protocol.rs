@@ -12,3 +12,4 @@ pub mod rotation;
 pub mod schedule;
 pub mod secret;
 pub mod stream_protocol;
+pub mod worker_stream;

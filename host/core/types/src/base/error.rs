@@ -5,12 +5,15 @@
 //! an error that the ledger returns is never [marked](ErrorCode::mark) with a code.
 
 mod code;
-pub mod legacy;
+pub mod stored;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::code::ErrorCode;
-use self::legacy::IN_DOUBT;
+
+/// The end of the reason for a call that must not simply be repeated.
+const IN_DOUBT: &str =
+    "the call is not idempotent and may have run, so check its effect before repeating it";
 
 /// The reason why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -73,15 +76,14 @@ pub enum RequestError {
 }
 
 fn advise(cause: &str, reason: &str) -> String {
-    let is_in_doubt = first_case(&[ErrorCode::InDoubt], reason).is_some();
+    let is_in_doubt = ErrorCode::InDoubt.is_marked_in(reason);
     let advice = if is_in_doubt { "" } else { "; it is safe to try again" };
     format!("{cause}: {reason}{advice}")
 }
 
-/// The first of `cases` that the reason is marked with or has the wording of.
+/// The first of `cases` that the reason is marked with, or whose stored wording it has.
 fn first_case(cases: &[ErrorCode], reason: &str) -> Option<ErrorCode> {
-    let applies =
-        |code: &ErrorCode| code.is_marked_in(reason) || legacy::has_wording_of(*code, reason);
+    let applies = |code: &ErrorCode| code.is_marked_in(reason) || stored::has_code(reason, *code);
     cases.iter().copied().find(applies)
 }
 
@@ -161,18 +163,14 @@ mod tests {
     }
 
     #[test]
-    fn errors_of_earlier_releases_get_their_codes() {
-        let reasons = [
-            "a quota requires a higher feature level; upgrade all nodes".to_owned(),
-            format!("node n2 was lost; {IN_DOUBT}"),
-            format!("no reply before the deadline; {IN_DOUBT}"),
-            "the agent refused its input: not JSON".to_owned(),
-            "permission denied: the token has the role viewer".to_owned(),
-            "permission denied: node n4 is restricted; send the request to a server".to_owned(),
-        ];
-        for ((variant, code), reason) in CASES.into_iter().zip(reasons) {
-            assert_eq!(variant(reason).code(), code);
-        }
+    fn stored_errors_get_their_codes_from_their_wording() {
+        let input = RequestError::Agent("the agent refused its input: not JSON".to_owned());
+        let key = RequestError::Conflict("key `a` is not as expected: it exists".to_owned());
+        let plugin = RequestError::Denied("a key that this cluster does not trust".to_owned());
+
+        assert_eq!(input.code(), ErrorCode::InputRefused);
+        assert_eq!(key.code(), ErrorCode::ConditionFailed);
+        assert_eq!(plugin.code(), ErrorCode::UntrustedPublisher);
     }
 
     #[test]
@@ -180,10 +178,5 @@ mod tests {
         let key = ErrorCode::NeedsUpgrade.mark("a");
         let error = RequestError::Conflict(format!("key `{key}` is not as expected: it exists"));
         assert_eq!(error.code(), ErrorCode::ConditionFailed);
-    }
-
-    #[test]
-    fn earlier_releases_recognise_a_call_in_doubt() {
-        assert!(RequestError::with_doubt("node n2 was lost").ends_with(IN_DOUBT));
     }
 }

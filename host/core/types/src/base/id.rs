@@ -200,12 +200,6 @@ impl Digest {
         Self(hash.finalize().into())
     }
 
-    /// Renamed to [`Digest::of_yielding`].
-    #[deprecated(note = "renamed to `of_yielding`")]
-    pub async fn in_turns(content: &[u8]) -> Self {
-        Self::of_yielding(content).await
-    }
-
     /// The first twelve hexadecimal digits, for display.
     pub fn short(&self) -> String {
         self.to_string()[..12].to_owned()
@@ -278,8 +272,6 @@ text_or_compact_serde!(
 text_schema!(TaskId, "^t[0-9a-fA-F]{16}$", "A task's id.");
 text_schema!(TraceId, "^[0-9a-fA-F]{32}$", "A W3C trace id.");
 text_schema!(Digest, "^[0-9a-fA-F]{64}$", "A SHA-256 digest or a key: 32 bytes in hexadecimal.");
-
-renamed! { BadId => ParseIdError }
 
 #[cfg(test)]
 mod tests {

@@ -104,10 +104,3 @@ pub const LEASE_MS_MAX: u64 = 3_600_000;
 /// Maximum bytes queued on one lane to one peer: two of the largest frames, so that one is written
 /// while the next is prepared. A sender with less in flight never fills the queue by itself.
 pub const LANE_BYTES_MAX: usize = 2 * FRAME_BYTES_MAX;
-
-// Released paths.
-#[doc(hidden)]
-pub use super::feature_level::{
-    FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY,
-    FEATURE_LEVEL_QUEUES, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_TRACING, FEATURE_LEVEL_WORKERS,
-};

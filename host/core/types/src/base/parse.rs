@@ -23,8 +23,6 @@ pub use url::Url;
 /// The deepest nesting of tables, maps and arrays in TOML and CBOR input.
 pub const NESTING_MAX: usize = 64;
 
-const BOM: char = '\u{feff}';
-
 /// A value that cannot be read. The message is one line, and never contains a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -40,37 +38,19 @@ impl ParseError {
 
 /// Removes blanks, line ends and the invisible characters that editors and web pages add.
 pub fn trim(text: &str) -> &str {
-    text.trim_matches(|c: char| c.is_whitespace() || c == BOM || c == '\u{200b}')
-}
-
-/// Removes a leading byte order mark.
-pub fn strip_bom(text: &str) -> &str {
-    text.trim_start_matches(BOM)
-}
-
-/// Removes a leading UTF-8 byte order mark.
-pub fn strip_bom_bytes(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
+    text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{200b}' | '\u{feff}'))
 }
 
 /// Decodes a text file: UTF-8 with or without a byte order mark, or UTF-16 with one.
 pub fn text(bytes: &[u8]) -> Result<Cow<'_, str>, ParseError> {
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => std::str::from_utf8(bytes).map(|text| strip_bom(text).into()).map_err(|error| {
-            let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-            ParseError(format!("line {line} is not valid UTF-8; save the file as UTF-8"))
-        }),
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    if !is_malformed {
+        return Ok(text);
     }
-}
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, ParseError> {
-    let (pairs, rest) = bytes.as_chunks();
-    match char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>() {
-        Ok(text) if rest.is_empty() && !text.starts_with('\0') => Ok(text.into()),
-        _ => Err(ParseError("the text is not UTF-8 or UTF-16; save the file as UTF-8".to_owned())),
-    }
+    let valid = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default();
+    let line = valid.split('\n').count();
+    Err(ParseError(format!("line {line} is not valid {}; save the file as UTF-8", encoding.name())))
 }
 
 /// Trims a bearer token, and checks that an HTTP header can carry it.
@@ -86,8 +66,9 @@ pub fn token(text: &str) -> Result<&str, ParseError> {
     Err(ParseError(cause.to_owned()))
 }
 
-/// Parses the base URL of an HTTP service. A missing scheme means `http`, and a missing host means
-/// 127.0.0.1. The path of the result ends in one `/`.
+/// Parses the base URL of an HTTP service. A missing scheme means `https`, so that no credential
+/// crosses a network in plain text, or `http` on loopback. A missing host means 127.0.0.1. The path
+/// of the result ends in one `/`.
 pub fn url(text: &str) -> Result<Url, ParseError> {
     let text = trim(text);
     let bad = |cause: &str| {
@@ -106,9 +87,9 @@ pub fn url(text: &str) -> Result<Url, ParseError> {
         _ if is_http && tail.starts_with("//") => return Err(bad("the scheme lacks its colon")),
         _ if tail.starts_with("://") || (is_http && !has_port) => text.to_owned(),
         ("", _) if has_port => format!("http://127.0.0.1{tail}"),
-        ("", _) if tail.starts_with("//") => format!("http:{tail}"),
+        ("", _) if tail.starts_with("//") => with_scheme(&tail[2..]),
         ("", _) if !tail.starts_with(':') => return Err(bad("the host is missing")),
-        _ => format!("http://{text}"),
+        _ => with_scheme(text),
     };
     let authority = complete.split("://").nth(1).and_then(|rest| rest.split('/').next());
     let address = authority.and_then(|it| it.rsplit('@').next()).unwrap_or_default();
@@ -129,6 +110,25 @@ pub fn url(text: &str) -> Result<Url, ParseError> {
     let path = format!("{}/", url.path().trim_end_matches('/'));
     url.set_path(&path);
     Ok(url)
+}
+
+fn with_scheme(address: &str) -> String {
+    let plain = format!("http://{address}");
+    if Url::parse(&plain).is_ok_and(|url| is_loopback(&url)) {
+        plain
+    } else {
+        format!("https://{address}")
+    }
+}
+
+/// Whether a URL's host is `localhost` or a loopback address.
+pub fn is_loopback(url: &Url) -> bool {
+    match url.host() {
+        Some(url::Host::Domain(name)) => name == "localhost",
+        Some(url::Host::Ipv4(address)) => address.is_loopback(),
+        Some(url::Host::Ipv6(address)) => address.to_canonical().is_loopback(),
+        None => false,
+    }
 }
 
 /// Like [`url()`], but returns text without the trailing slash, to which a path can be appended.

@@ -34,6 +34,15 @@ pub fn hash_call_secret(secret: &[u8]) -> Digest {
     Digest::of(&[b"quorate call secret\0", secret].concat())
 }
 
+/// Like [`hash_backup_secret`], for a token that may only read metrics.
+pub fn hash_metrics_secret(secret: &[u8]) -> Digest {
+    Digest::of(&[b"quorate metrics secret\0", secret].concat())
+}
+
+/// The log stores a token for metrics as one that only calls this, under its
+/// [`hash_metrics_secret`]. The hash decides the token's rights, and this name only labels it.
+pub const METRICS_CALL: &str = "GET /metrics";
+
 /// The set of operations that a token permits.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
@@ -121,7 +130,7 @@ impl TokenInfo {
     }
 }
 
-/// An API token with its restriction to backups or calls, if it has one.
+/// An API token with its restriction to backups, calls or metrics, if it has one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "TokenInfo")]
 #[non_exhaustive]
@@ -136,12 +145,15 @@ pub struct TokenDetail {
     /// no effect.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub call_only: BTreeSet<String>,
+    /// Whether the token may read metrics and nothing else. Its role then has no effect.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub metrics_only: bool,
 }
 
 impl TokenDetail {
     /// Adds the restriction to a token's record.
     pub const fn new(info: TokenInfo, backup_only: bool) -> Self {
-        Self { info, backup_only, call_only: BTreeSet::new() }
+        Self { info, backup_only, call_only: BTreeSet::new(), metrics_only: false }
     }
 }
 
@@ -188,14 +200,13 @@ pub enum AccessChange {
     Invite(NewInvitation),
     /// Ends the invitation with this id.
     RevokeInvitation(String),
-    /// Creates an invitation for workers. Requires feature level 13.
+    /// Creates an invitation for workers.
     InviteWorkers(NewInvitation),
-    /// Creates an invitation for restricted workers. Requires feature level 23.
+    /// Creates an invitation for restricted workers.
     InviteRestricted(NewInvitation, Restriction),
-    /// Creates a token for backups only, under its [`hash_backup_secret`]. Requires feature level 26.
+    /// Creates a token for backups only, under its [`hash_backup_secret`].
     CreateBackupToken(NewToken),
     /// Creates a token that may only call these capabilities, under its [`hash_call_secret`].
-    /// Requires feature level 27.
     CreateCallToken(NewToken, BTreeSet<String>),
 }
 
@@ -235,7 +246,7 @@ pub struct AuditRecord {
     /// The entry.
     #[serde(flatten)]
     pub entry: AuditEntry,
-    /// The token's name. Absent for the cluster's own operations, and below feature level 12.
+    /// The token's name. Absent for the cluster's own operations, and in the oldest entries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub actor: Option<String>,
 }
@@ -248,7 +259,7 @@ pub struct AuditDetail {
     #[serde(flatten)]
     pub record: AuditRecord,
     /// The node that received the request and named the actor. Absent for the cluster's own
-    /// operations, and below feature level 23.
+    /// operations, and in the oldest entries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
 }

@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::feature_level::{FEATURE_LEVEL_PAUSES, FEATURE_LEVEL_ROUTING};
 use crate::id::{AgentId, Incarnation, Index, NodeId};
-use crate::limits::{FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS};
 use crate::routing::AgentProfile;
 use crate::time::Time;
 use crate::view::AgentView;
@@ -81,6 +79,18 @@ pub struct VersionTie {
     pub version: String,
     /// The run's queue, which a worker of that version must serve for the tie to hold.
     pub queue: String,
+    /// Present while the run is failing, when a later version may have the fix. Lists the versions
+    /// that could not continue the run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tried: Option<Vec<String>>,
+}
+
+impl VersionTie {
+    /// Whether the run's next attempt should go to this later version instead.
+    pub fn yields_to(&self, later: &str) -> bool {
+        later != self.version
+            && self.tried.as_ref().is_some_and(|tried| tried.iter().all(|it| it != later))
+    }
 }
 
 impl Requirements {
@@ -159,7 +169,7 @@ impl AgentOptions {
     }
 }
 
-/// An agent's registration, with the parts that require feature level 11 or higher.
+/// An agent's registration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Registration {
@@ -175,25 +185,6 @@ pub struct Registration {
     /// The labels, the weight, and whether the agent takes HTTP requests.
     #[serde(default, skip_serializing_if = "AgentProfile::is_default")]
     pub profile: AgentProfile,
-}
-
-impl Registration {
-    /// The feature level from which every member can decode the registration.
-    pub fn level(&self) -> u32 {
-        if self.profile.streamed_bodies {
-            crate::feature_level::FEATURE_LEVEL_STREAMS
-        } else if self.profile.describes_runs() {
-            FEATURE_LEVEL_PAUSES
-        } else if !self.profile.is_default() {
-            FEATURE_LEVEL_ROUTING
-        } else if !self.options.swarms.is_empty() {
-            FEATURE_LEVEL_SWARMS
-        } else if self.options.is_default() {
-            FEATURE_LEVEL_FAILURE_HANDLING
-        } else {
-            FEATURE_LEVEL_WORKERS
-        }
-    }
 }
 
 impl From<AgentSpec> for Registration {
@@ -346,8 +337,6 @@ pub struct LoadSample {
     /// Exponentially weighted success rate, parts per million.
     pub success_ppm: u32,
 }
-
-renamed! { LoadReading => LoadSample }
 
 #[cfg(test)]
 mod tests {

@@ -67,5 +67,3 @@ impl Payload {
         }
     }
 }
-
-renamed! { Finding => Attestation, Witness => Attester }

@@ -182,9 +182,6 @@ pub struct Equivocation {
     pub evidence: Value,
 }
 
-/// The lowest feature level at which a cluster applies its council's decisions.
-pub const FEATURE_LEVEL: u32 = crate::feature_level::FEATURE_LEVEL_COUNCIL;
-
 /// A council decision that pins a policy slot to one component and configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(remote = "Self", deny_unknown_fields)]
@@ -227,12 +224,6 @@ pub struct FollowedCouncil {
     pub epoch: u64,
     /// The pinned slots.
     pub mandates: Vec<PolicyPin>,
-}
-
-renamed! {
-    Amend => ReconfigureRequest, Followed => FollowedCouncil, Heed => ApplyDecision,
-    Liar => Equivocation, Mandate => PolicyPin, MemberSeat => CouncilMember, Motion => Proposal,
-    Standing => CouncilStatus,
 }
 
 #[cfg(test)]

@@ -53,7 +53,7 @@ pub struct GossipWrite {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub delete: bool,
     /// The clock that the writer has read. The write replaces the values that were read with it.
-    /// Without a clock, a put adds a sibling, and a delete removes all values that the node holds.
+    /// Without a clock, the write replaces all values that the node holds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<Clock>,
     /// Last-writer-wins: the put replaces all values that the node holds, and of several such puts
@@ -68,7 +68,7 @@ pub struct GossipWrite {
 }
 
 impl GossipWrite {
-    /// A put without a clock, which adds a sibling if the key has another value.
+    /// A put that replaces the values that the node holds.
     pub fn put(key: impl Into<String>, value: impl Into<bytes::Bytes>) -> Self {
         Self { value: Some(Value(value.into())), delete: false, ..Self::delete(key) }
     }

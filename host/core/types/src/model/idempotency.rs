@@ -5,7 +5,6 @@ use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
 
-use crate::feature_level::{FEATURE_LEVEL_CAPS, FEATURE_LEVEL_IDEMPOTENCY};
 use crate::id::{Digest, GroupId};
 use crate::kv::{ClientId, RequestId};
 use crate::sharding::ShardLayout;
@@ -36,7 +35,7 @@ pub struct Idempotency {
     /// The digest of the request as the client sent it. The same key with another digest is a
     /// conflict.
     pub request: Digest,
-    /// The key's namespace. The receiving node leaves it out below feature level 22.
+    /// The key's namespace. Old log entries lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<KeyOwner>,
 }
@@ -51,11 +50,6 @@ impl Idempotency {
         }
     }
 
-    /// The feature level from which every member understands the key.
-    pub const fn level(&self) -> u32 {
-        if self.owner.is_some() { FEATURE_LEVEL_CAPS } else { FEATURE_LEVEL_IDEMPOTENCY }
-    }
-
     /// Derives the key of the `n`-th write of a request that makes several.
     #[must_use]
     pub fn step(&self, n: u32) -> Self {
@@ -67,7 +61,7 @@ impl Idempotency {
         layout.group_of_key(&[&self.key.0])
     }
 
-    /// The id under which the ledger deduplicates a key-value request, at every feature level.
+    /// The id under which the ledger deduplicates a key-value request.
     pub fn request_id(&self) -> RequestId {
         RequestId::from_key(self.client(0))
     }

@@ -87,9 +87,9 @@ impl JoinToken {
 impl FromStr for JoinToken {
     type Err = TokenError;
 
-    /// Ignores a byte order mark and white space, including the line breaks of a wrapped copy.
+    /// Ignores white space, including the line breaks of a wrapped copy.
     fn from_str(text: &str) -> Result<Self, TokenError> {
-        let text: String = text.trim_start_matches('\u{feff}').split_whitespace().collect();
+        let text: String = crate::parse::trim(text).split_whitespace().collect();
         let encoded = text.strip_prefix(PREFIX).ok_or(TokenError::NotAToken)?;
         let bytes = URL_SAFE_NO_PAD.decode(encoded).map_err(|_error| TokenError::Damaged)?;
         let (body, checksum) =

@@ -28,8 +28,6 @@ use crate::id::{Index, ParseIdError, text_or_compact_serde};
 use crate::model::json::{content_schema, text_or_object};
 
 pub use key::{AGENT_KEY_PREFIX, check_key, check_prefix, group_of, group_of_lease, partition_key};
-#[doc(hidden)]
-pub use operation as act;
 pub use operation::{
     Compare, Expect, KvOperation, KvRequest, KvResponse, LockOp, LockStatus, Op, OpResult,
     OperationResult, RequestId, Txn, is_unmet_expectation,
@@ -127,7 +125,7 @@ impl ClientId {
     const COMPARED: u128 = 0x636f_6d70_6172;
 
     /// The form of this id for which the ledger refuses a number that returns with other operations,
-    /// as from the clone of a process. Needs feature level 26.
+    /// as from the clone of a process.
     #[doc(hidden)]
     pub const fn compared(self) -> Self {
         Self(Self::COMPARED << 80 | self.0 >> 48)
@@ -254,13 +252,6 @@ impl fmt::Display for LockKind {
         })
     }
 }
-
-renamed! { KvAnswer => KvResponse, SeatInfo => LockInfo, SeatPage => LockPage }
-#[doc(hidden)]
-pub use self::{
-    KvEvent as What, KvOperation as Act, LockKind as SeatKind, LockOp as SeatAct,
-    LockStatus as SeatStand, OpResult as OpDone, OperationResult as Done, WatchTarget as Subject,
-};
 
 #[cfg(test)]
 mod tests {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::schema::text_schema;
 use crate::base::tolerant::tolerant_in_responses;
 use crate::council::{ApplyDecision, FollowedCouncil};
-use crate::error::legacy::NOT_TRUSTED;
+use crate::error::stored::NOT_TRUSTED;
 use crate::id::{Digest, Index, ParseIdError};
 use crate::task::Payload;
 use crate::time::Time;
@@ -208,7 +208,7 @@ tolerant_in_responses!(Release);
 pub enum RegistryChange {
     /// Trusts a publisher, or updates a trusted publisher's name and grants.
     Trust(Publisher),
-    /// Stops trusting a publisher. Active plugins and their rollback targets stay.
+    /// Stops trusting a publisher. Its policies are withdrawn, and its running agents stay.
     Distrust(PublisherKey),
     /// Stores a release. A stored version cannot be replaced by another component.
     Add(Release),
@@ -364,10 +364,6 @@ impl Trust {
         self.publishers.iter().any(|known| known.key == publisher)
     }
 }
-
-renamed! { BadVersion => ParseVersionError, Library => PluginRegistry }
-#[doc(hidden)]
-pub use RegistryChange as LibraryChange;
 
 #[cfg(test)]
 mod tests {

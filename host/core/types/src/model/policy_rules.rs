@@ -10,7 +10,7 @@ use crate::error::RequestError;
 use crate::policy_slot::{OnError, PolicyKind};
 use crate::rollout::{CALLS_TO_EVALUATE, Limits, ParsePlanError, WHOLE_PPM, parse_share};
 
-/// The rules of a balancer, which are part of its version. Any but the default need feature level 27.
+/// The rules of a balancer, which are part of its version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(remote = "Self", default, deny_unknown_fields)]
 #[schemars(!remote)]
@@ -60,6 +60,46 @@ impl PolicyRules {
             return Err(RequestError::Invalid(reason.to_owned()));
         }
         Ok(())
+    }
+}
+
+/// The rules that a request names for a balancer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RequestedRules {
+    /// The handling of a request on which the balancer fails. The default is `reject`, unless the
+    /// balancer only weighs load. A new version of the active balancer keeps its `reject`, and the
+    /// same component also keeps its `fallback`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on_error: Option<OnError>,
+    /// A rollback threshold: the maximum share of calls that get 429 or that the version rejects,
+    /// parts per million. Ignored if the previous version refuses as many.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = WHOLE_PPM))]
+    pub refused_ppm: Option<u32>,
+    /// Whether the plan's trap limit was chosen. Otherwise a client that names no mode leaves the
+    /// default limit out of its request, because the mode decides whether that limit applies.
+    #[serde(skip)]
+    pub names_trap_limit: bool,
+}
+
+impl RequestedRules {
+    /// Creates rules that name at most the mode and the limit on refused calls.
+    pub const fn new(on_error: Option<OnError>, refused_ppm: Option<u32>) -> Self {
+        Self { on_error, refused_ppm, names_trap_limit: false }
+    }
+
+    /// Whether the request has no rule to send.
+    pub const fn is_empty(&self) -> bool {
+        self.on_error.is_none() && self.refused_ppm.is_none()
+    }
+}
+
+impl From<PolicyRules> for RequestedRules {
+    /// Names only `Reject`, because [`PolicyRules`] cannot show that `Fallback` was chosen.
+    fn from(PolicyRules { on_error, refused_ppm }: PolicyRules) -> Self {
+        Self::new((on_error == OnError::Reject).then_some(on_error), refused_ppm)
     }
 }
 

@@ -89,7 +89,8 @@ impl AppliedPolicy {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct SlotPolicies {
-    /// The active policy. There is none while the slot uses the default or inherits its policy.
+    /// The active policy. There is none while the slot uses the default or inherits its policy, or
+    /// if its policy was withdrawn.
     pub active: Option<AppliedPolicy>,
     /// The policy in a shadow or canary stage.
     pub candidate: Option<AppliedPolicy>,

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::tolerant::tolerant_in_responses;
 use crate::id::{AgentId, GroupId, PolicyEpoch, TaskId, Token};
-use crate::limits::{FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_QUEUES};
 use crate::queue::LabelFilter;
 use crate::sharding::ShardLayout;
 use crate::task::TaskState;
@@ -137,18 +136,6 @@ pub enum TaskSelector {
 }
 
 impl TaskSelector {
-    /// The feature level from which every member understands the selector.
-    pub const fn level(&self) -> u32 {
-        match self {
-            Self::Matching { labels, capabilities, .. }
-                if !labels.is_empty() || !capabilities.is_empty() =>
-            {
-                FEATURE_LEVEL_QUEUES
-            }
-            Self::Id(_) | Self::Matching { .. } => FEATURE_LEVEL_FAILURE_HANDLING,
-        }
-    }
-
     /// The group that executes the request, or `None` if an id names no shard of this cluster.
     pub fn group(&self, layout: ShardLayout) -> Option<GroupId> {
         match self {
@@ -163,8 +150,8 @@ impl TaskSelector {
 pub struct TasksChanged {
     /// The tasks that were retried or removed, at most 1,000.
     pub tasks: Vec<TaskId>,
-    /// The number of matching tasks that were not retried because their deadline has passed, or of
-    /// those that a removal could not examine because their pack is lost.
+    /// The number of matching tasks that were not retried, as after their deadline, or of those
+    /// that a removal could not examine because their pack is lost.
     pub skipped: u64,
     /// The start of the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]

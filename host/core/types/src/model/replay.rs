@@ -40,7 +40,7 @@ pub struct DetailedDecision {
     /// The work, with the headers and prefix hashes that a running policy asked for.
     #[serde(default)]
     pub inputs: WorkInputs,
-    /// The other inputs of the candidates, in the order of `endpoints`. Older nodes record none.
+    /// The other inputs of the candidates, in the order of `endpoints`. Old recordings have none.
     #[serde(default)]
     pub details: Vec<RecordedEndpoint>,
     /// The labels of the node that received the call.
@@ -181,7 +181,3 @@ pub struct FailureAnswer {
     /// The actions, in words.
     pub actions: String,
 }
-
-renamed! { Ended => FinishedAttempt, Recorded => RecordedDecision, Seen => EndpointSnapshot }
-#[doc(hidden)]
-pub use self::{AttemptOutcome as How, WorkKind as Work};

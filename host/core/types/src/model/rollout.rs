@@ -340,10 +340,6 @@ impl fmt::Display for Limits {
     }
 }
 
-renamed! { BadPlan => ParsePlanError }
-#[doc(hidden)]
-pub use RolloutEvent as Turn;
-
 /// An operator's action on a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -7,12 +7,13 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::agent::VersionTie;
 use crate::deployment::SourceVersion;
 use crate::error::{RequestError, check_size};
-use crate::feature_level::FEATURE_LEVEL_LONG_LABELS;
 use crate::id::Digest;
 use crate::limits::LABELS_MAX;
 use crate::member::{LABEL_VALUE_BYTES_MAX, Labels, check_label_within};
+use crate::run::RunRules;
 use crate::run::check_version;
 use crate::text::printable;
 
@@ -64,18 +65,21 @@ pub struct AgentProfile {
     /// Whether the agent takes the requests to `/v1/http/CAPABILITY`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub passthrough: bool,
-    /// The version of the agent's code. Requires feature level 27.
+    /// The version of the agent's code.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// The capabilities whose runs pause on failure. Requires feature level 27.
+    /// The capabilities whose tasks pause on failure, even before they have begun a step.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub pausing: BTreeSet<String>,
+    /// The capabilities whose runs never pause on failure. An agent that has this field, even an
+    /// empty one, checks its replays for divergence. Requires feature level 28.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failing: Option<BTreeSet<String>>,
     /// Whether the agent reads a large request's body from `GET /v1/calls/{id}/body`, so that it
-    /// needs no blob. Requires feature level 27.
+    /// needs no blob.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub streamed_bodies: bool,
     /// For a replica of a deployment from source, the versions that it serves, newest first.
-    /// Requires feature level 27.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(skip)]
     pub sources: Vec<SourceVersion>,
@@ -90,6 +94,7 @@ impl AgentProfile {
             passthrough,
             version: None,
             pausing: BTreeSet::new(),
+            failing: None,
             streamed_bodies: false,
             sources: Vec::new(),
         }
@@ -100,31 +105,51 @@ impl AgentProfile {
         Self {
             version: sources.first().map(|newest| newest.name.clone()),
             pausing: sources.first().map(|newest| newest.pausing.clone()).unwrap_or_default(),
+            failing: sources.first().and_then(|newest| newest.failing.clone()),
             sources,
             ..Self::default()
         }
     }
 
-    /// The version that runs a task at this agent, and whether its handler pauses on failure. `tie`
-    /// is the version that the task stays with.
-    pub fn handler(&self, capabilities: &[String], tie: Option<&str>) -> (Option<&str>, bool) {
-        match SourceVersion::choose(&self.sources, capabilities, tie) {
-            Some(source) => {
-                let pauses = capabilities.iter().any(|name| source.pausing.contains(name));
-                (Some(&source.name), pauses)
-            }
-            None => (self.version.as_deref(), self.pauses(capabilities)),
+    /// Describes a plugin of this version. The host replays it, so its runs have the safe defaults.
+    pub fn set_plugin_version(&mut self, version: String) {
+        self.version = Some(version);
+        self.failing = Some(BTreeSet::new());
+    }
+
+    /// The rules of the handler that runs a task with these capabilities and this tie at this agent.
+    pub fn handler(&self, capabilities: &[String], tie: Option<&VersionTie>) -> RunRules<'_> {
+        let (version, pausing, failing) =
+            match SourceVersion::choose_for_run(&self.sources, capabilities, tie) {
+                Some(source) => (Some(source.name.as_str()), &source.pausing, &source.failing),
+                None => (self.version.as_deref(), &self.pausing, &self.failing),
+            };
+        let is_among = |names: &BTreeSet<String>| capabilities.iter().any(|it| names.contains(it));
+
+        RunRules {
+            version,
+            always_pauses: is_among(pausing),
+            never_pauses: failing.as_ref().is_some_and(is_among),
+            checks_replay: failing.is_some(),
         }
     }
 
-    /// Whether the profile has a version, or a capability that pauses.
-    pub fn describes_runs(&self) -> bool {
-        self.version.is_some() || !self.pausing.is_empty() || !self.sources.is_empty()
+    /// Whether the agent runs this version, as its only one or as one of its sources.
+    pub fn has_version(&self, version: &str) -> bool {
+        self.version.as_deref() == Some(version) || self.sources.iter().any(|it| it.name == version)
     }
 
-    /// Whether a task that requires these capabilities pauses on failure at this agent.
-    pub fn pauses(&self, capabilities: &[String]) -> bool {
-        capabilities.iter().any(|name| self.pausing.contains(name))
+    /// Whether the profile has a version, or says which capabilities pause.
+    pub fn describes_runs(&self) -> bool {
+        self.version.is_some()
+            || !self.pausing.is_empty()
+            || self.failing.is_some()
+            || !self.sources.is_empty()
+    }
+
+    /// Whether the profile or one of its sources has `failing`.
+    pub fn checks_replay(&self) -> bool {
+        self.failing.is_some() || self.sources.iter().any(|source| source.failing.is_some())
     }
 
     /// Whether nothing is set.
@@ -134,21 +159,22 @@ impl AgentProfile {
 
     /// Validates the labels, the weight and the version. Fails with `Invalid`.
     pub fn check(&self) -> Result<(), RequestError> {
-        self.check_at(FEATURE_LEVEL_LONG_LABELS)
+        self.check_weight_and_version()?;
+        check_agent_labels(&self.labels)
     }
 
-    /// Like [`Self::check`], by the rules of a feature level.
-    pub fn check_at(&self, level: u32) -> Result<(), RequestError> {
+    /// Like [`Self::check`], with a node's limit on the labels. The ledger replays old logs with it.
+    pub fn check_with_short_labels(&self) -> Result<(), RequestError> {
+        self.check_weight_and_version()?;
+        check_labels_within(&self.labels, LABEL_VALUE_BYTES_MAX)
+    }
+
+    fn check_weight_and_version(&self) -> Result<(), RequestError> {
         if let Some(weight) = self.weight.filter(|weight| *weight > WEIGHT_MAX) {
             let reason = format!("weight is {weight}; it must be from 0 to {WEIGHT_MAX}");
             return Err(RequestError::Invalid(reason));
         }
-        self.version.as_deref().map_or(Ok(()), check_version)?;
-
-        if level < FEATURE_LEVEL_LONG_LABELS {
-            return check_labels_within(&self.labels, LABEL_VALUE_BYTES_MAX);
-        }
-        check_agent_labels(&self.labels)
+        self.version.as_deref().map_or(Ok(()), check_version)
     }
 }
 
@@ -166,7 +192,7 @@ pub fn check_agent_labels(labels: &Labels) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Whether one of an agent's labels has a value that needs [`FEATURE_LEVEL_LONG_LABELS`].
+/// Whether one of an agent's labels has a value that is too long for a node's label.
 pub fn has_long_label(labels: &Labels) -> bool {
     labels.values().any(|value| value.len() > LABEL_VALUE_BYTES_MAX)
 }
@@ -430,15 +456,14 @@ mod tests {
             let labels = (0..count).map(|number| (format!("model{number}"), value.to_owned()));
             AgentProfile::new(labels.collect(), None, false)
         };
-        let earlier = FEATURE_LEVEL_LONG_LABELS - 1;
 
         let models = profile("meta-llama/Llama-3.1-8B,llama3:8b,claude@2025", 1);
-        assert_eq!(models.check_at(earlier), Ok(()));
+        assert_eq!(models.check_with_short_labels(), Ok(()));
         assert!(!has_long_label(&profile(&"m".repeat(128), 1).labels));
 
         let long = profile(&"m".repeat(129), 1);
         assert!(has_long_label(&long.labels));
-        assert!(long.check_at(earlier).is_err());
+        assert!(long.check_with_short_labels().is_err());
 
         assert_eq!(profile(&"m".repeat(1024), 7).check(), Ok(()));
         assert!(profile(&"m".repeat(1024), 8).check().is_err());

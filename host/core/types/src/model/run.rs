@@ -1,5 +1,4 @@
 //! The course of a run beyond its attempts: its version, its pause, and the outcome of its cancel.
-//! All of it requires feature level 27.
 
 use std::fmt;
 use std::ops::Not;
@@ -15,6 +14,11 @@ use crate::time::Time;
 pub const PAUSE_AFTER_MS: u64 = 10 * 60 * 1000;
 /// The time that a stopped turn gets once its running steps have finished, milliseconds.
 pub const STOP_GRACE_MS: u64 = 30_000;
+/// The time in which a running task without a journal must show that it has begun a step, or be
+/// cancelled without a compensation, milliseconds. Workers report a step after about a second.
+pub const TENTATIVE_CANCEL_MS: u64 = 3_000;
+/// The time after its interruption from which a handler may begin no more work, milliseconds.
+pub const OVERDUE_AFTER_MS: u64 = 60_000;
 /// Maximum version of a worker, bytes.
 pub const VERSION_BYTES_MAX: usize = 128;
 
@@ -33,6 +37,27 @@ pub fn check_version(version: &str) -> Result<(), RequestError> {
     Ok(())
 }
 
+/// The rules that an agent has registered for its handler of a task.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RunRules<'a> {
+    /// The version of its code.
+    pub version: Option<&'a str>,
+    /// Whether even a task that has begun no step pauses on failure.
+    pub always_pauses: bool,
+    /// Whether a run becomes a dead letter after its attempts, like a plain task.
+    pub never_pauses: bool,
+    /// Whether a replay stops at a divergence, unless the handler has opted out.
+    pub checks_replay: bool,
+}
+
+impl RunRules<'_> {
+    /// Whether the handler itself pauses a run that it cannot continue. Any other could go on past
+    /// a divergence, or make the run a dead letter.
+    pub const fn pauses_runs(&self) -> bool {
+        self.always_pauses || self.checks_replay && !self.never_pauses
+    }
+}
+
 /// A worker's request to pause a run that it cannot continue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -43,6 +68,10 @@ pub struct Pause {
     pub token: Token,
     /// The cause.
     pub reason: String,
+    /// Whether only an operator's retry resumes the run, because another attempt could repeat an
+    /// effect. Requires feature level 28.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub until_retry: bool,
 }
 
 /// A step that has failed and has no result yet.
@@ -113,6 +142,9 @@ pub struct CancelView {
     /// Whether it is a stop.
     #[serde(skip_serializing_if = "Not::not")]
     pub stop: bool,
+    /// Whether the running handler has yet to show a step. Without one, the task ends within seconds.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub tentative: bool,
     /// The outcome; absent until the task has ended.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outcome: Option<CancelOutcome>,
@@ -126,12 +158,15 @@ pub struct RunView {
     /// The version of the worker that had the latest attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// Whether that worker's handler pauses on failure.
+    /// Whether the run pauses on failure.
     #[serde(skip_serializing_if = "Not::not")]
     pub pauses: bool,
     /// The time since which the run is paused. Its state is then `retrying`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub paused: Option<Time>,
+    /// Whether only a retry resumes the paused run, and no new version or message does.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub until_retry: bool,
     /// The time at which the handler suspended the run, while the run waits.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub suspended: Option<Time>,

@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::cbor;
 use crate::error::{RequestError, check_size};
-use crate::id::{GroupId, TaskId};
+use crate::id::{GroupId, Index, TaskId};
 use crate::sharding::ShardLayout;
 pub use crate::task::{LABEL_SESSION, SessionSettings, SessionTarget};
-use crate::task::{Payload, TaskDefinition, TaskState};
+use crate::task::{Payload, TaskSpec, TaskState};
 use crate::task_event::{NewEvent, check_events};
 use crate::time::Time;
 use crate::workflow::WRITE_BYTES_MAX;
@@ -25,7 +25,7 @@ pub const STATE_KEYS_MAX: u32 = 4096;
 pub const STATE_BYTES_MAX: u64 = 64 << 20;
 /// Maximum unfinished turns of one session.
 pub const TURNS_MAX: u64 = 4096;
-/// The time for which a session keeps its events unless its settings say otherwise: seven days.
+/// The default retention of a session's events below feature level 28: seven days.
 pub const EVENTS_MS_DEFAULT: u64 = 7 * 24 * 3600 * 1000;
 
 const SEPARATOR: char = '\0';
@@ -42,7 +42,7 @@ impl SessionId {
     }
 
     /// The session of which a task is a turn.
-    pub fn of(task: &TaskDefinition) -> Option<Self> {
+    pub fn of(task: &TaskSpec) -> Option<Self> {
         let target = task.session.as_ref()?;
         let capability = task.capabilities.first().map_or("", String::as_str);
         Some(Self::new(&task.namespace, capability, &target.name))
@@ -117,7 +117,7 @@ pub struct Effects {
     /// The changes to the state. Only a turn can have any.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub state: StateChanges,
-    /// The items to add to lists of the state. Requires feature level 27.
+    /// The items to add to lists of the state.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub append: StateAppends,
     /// The events that no write has stored yet.
@@ -163,6 +163,21 @@ pub struct StatePage {
     pub cursor: Option<String>,
     /// The events after this offset belong to turns that had not ended at the time of the read.
     pub offset: u64,
+    /// Only servers exchange this, to put a list together from several pages.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub version: Option<PageVersion>,
+}
+
+/// Tells whether two pages of a list fit together.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PageVersion {
+    /// The entry of the shard's log at which the page was read.
+    pub read_at: Index,
+    /// After this entry, the list that the page continues has only grown.
+    pub grown_since: Index,
 }
 
 /// A turn of a session.
@@ -178,7 +193,7 @@ pub struct TurnView {
     /// The start of the reason why the turn became a dead letter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// The offset of the turn's `end`. Absent until it has ended, and from a server of an older release.
+    /// The offset of the turn's `end`. Absent until it has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offset: Option<u64>,
 }
@@ -257,7 +272,7 @@ pub struct SessionView {
     /// The idle time after which the session is deleted, milliseconds; absent for never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_ms: Option<u64>,
-    /// The time for which events are kept, milliseconds.
+    /// The time for which events are kept, milliseconds; 0 for as long as the session.
     pub events_ms: u64,
     /// The number of keys in the state.
     pub state_keys: u32,
@@ -270,7 +285,7 @@ pub struct SessionView {
     /// The turn at the head of the line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<TaskId>,
-    /// The status of that turn. Absent only if a server of an older release has answered.
+    /// The status of that turn.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<SessionStatus>,
     /// The events after this offset belong to turns that have not ended.

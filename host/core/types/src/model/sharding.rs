@@ -181,10 +181,10 @@ mod tests {
     fn retried_submission_maps_to_the_same_group() {
         let many = ShardLayout::new(16).expect("valid shard count");
         let submission = |namespace: &str, key: Option<&str>, nonce| Submission {
-            spec: crate::task::TaskDefinition {
+            spec: crate::task::TaskSpec {
                 namespace: namespace.to_owned(),
                 idempotency_key: key.map(str::to_owned),
-                ..crate::task::TaskDefinition::default()
+                ..crate::task::TaskSpec::default()
             },
             nonce,
             counts_lost: false,

@@ -27,9 +27,24 @@ pub fn segment_key(key: &str, number: u32) -> String {
     format!("{}{:08x}", segment_prefix(key), !number)
 }
 
+/// The key of a list's segment, or for the number 0 that of its head.
+pub fn stored_key(key: &str, number: u32) -> String {
+    if number == 0 { key.to_owned() } else { segment_key(key, number) }
+}
+
+/// A key that follows all segments of a list, and precedes any further value.
+pub fn list_end(key: &str) -> String {
+    segment_key(key, 0)
+}
+
+/// The list among whose segments a page has ended, if it has.
+pub fn unfinished_list(cursor: &str) -> Option<&str> {
+    parse_segment(cursor).filter(|(_key, number)| *number > 0).map(|(key, _number)| key)
+}
+
 /// The stored keys from a value's own to its oldest possible segment. Few other keys lie between.
 pub fn key_range(key: &str) -> RangeInclusive<String> {
-    key.to_owned()..=segment_key(key, 0)
+    key.to_owned()..=list_end(key)
 }
 
 /// Whether a stored key is a segment's.
@@ -47,6 +62,11 @@ pub fn parse_segment(stored: &str) -> Option<(&str, u32)> {
 /// The key that clients know a stored value by.
 pub fn owner(stored: &str) -> &str {
     parse_segment(stored).map_or(stored, |(key, _number)| key)
+}
+
+/// The inverse of [`stored_key`].
+pub fn number(stored: &str) -> u32 {
+    parse_segment(stored).map_or(0, |(_key, number)| number)
 }
 
 /// The text between the brackets of a JSON array. This does not validate it, so the result is the

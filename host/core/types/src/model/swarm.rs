@@ -63,7 +63,7 @@ pub fn swarm_not_found(namespace: &str, swarm: &str) -> RequestError {
     RequestError::NotFound(format!("swarm `{swarm}` in namespace `{namespace}`"))
 }
 
-/// A replicated change to a swarm. Requires feature level 14.
+/// A replicated change to a swarm.
 ///
 /// An agent is given by its id or its name. `id:a7` and `name:a7` remove any ambiguity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -223,7 +223,7 @@ pub struct Envelope {
     pub namespace: String,
     /// The recipients.
     pub to: Recipients,
-    /// The capability to invoke. By default, each recipient's first in alphabetical order.
+    /// The capability to invoke. Without one, only a recipient with a single capability takes the message.
     pub capability: Option<String>,
     /// Media type of the body.
     pub content_type: String,

@@ -1,23 +1,20 @@
 //! Task specifications, payloads and states.
 
-mod definition;
+mod spec;
 mod turn;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-pub use self::definition::TaskDefinition;
+pub use self::spec::TaskSpec;
 pub use self::turn::{LABEL_SESSION, SessionSettings, SessionTarget};
-use crate::agent::Requirements;
 use crate::base::tolerant::tolerant_in_responses;
-use crate::id::{Digest, TraceId};
+use crate::id::Digest;
 use crate::model::json::{content_schema, text_or_object};
-use crate::time::Time;
 
 /// The namespace of a request that names none.
 pub const NAMESPACE_DEFAULT: &str = "default";
@@ -195,96 +192,17 @@ impl Default for Retry {
     }
 }
 
-/// A task as a Rust program describes it. This type is released and gains no field; nodes hold a
-/// [`TaskDefinition`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(remote = "Self", default, deny_unknown_fields)]
-#[schemars(!remote)]
-pub struct TaskSpec {
-    /// The task's namespace, which also scopes its idempotency key.
-    pub namespace: String,
-    /// The queue that the task waits in.
-    pub queue: String,
-    /// The capabilities that the agent must have.
-    pub capabilities: Vec<String>,
-    /// Media type of the input.
-    pub content_type: String,
-    /// The task's input.
-    pub input: Payload,
-    /// 0–9; higher goes first.
-    pub priority: u8,
-    /// The earliest ledger time at which the task may be leased.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub not_before: Option<Time>,
-    /// The ledger time at which an unfinished task is dead-lettered.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub deadline: Option<Time>,
-    /// The task's timeouts.
-    pub timeouts: Timeouts,
-    /// The task's retry policy.
-    pub retry: Retry,
-    /// A key that deduplicates submissions for as long as the task's record is retained. Reusing
-    /// the key with a different spec is a conflict.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub idempotency_key: Option<String>,
-    /// Free-form labels.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub labels: BTreeMap<String, String>,
-    /// The task's trace id.
-    pub trace: TraceId,
-    /// Time for which the record of a finished task is retained, milliseconds.
-    pub retention_ms: u64,
-    /// Whether every agent produces the same result, byte for byte.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub deterministic: bool,
-    /// The number N of Byzantine nodes to tolerate. The task needs N+1 matching results from
-    /// different nodes, out of at most 2N+1. With 0, the first result is accepted.
-    #[serde(skip_serializing_if = "is_zero")]
-    pub liars_max: u8,
-}
-
-tolerant_in_responses!(TaskSpec);
-
 fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
     *number == T::default()
 }
 
-impl TaskSpec {
-    /// The conditions that the task's agent must meet.
-    pub fn requirements(&self) -> Requirements {
-        Requirements::new(&self.namespace, &self.capabilities)
-    }
-
-    /// Whether the spec uses result comparison, which binaries below feature level 9 cannot decode.
-    pub const fn is_compared(&self) -> bool {
-        self.deterministic || self.liars_max > 0
-    }
-}
-
-/// Finished records are kept this long unless the task says otherwise: 24 h.
+/// The retention of a task whose owner has set none: 24 h. A dead letter outlasts it.
 pub const RETENTION_MS_DEFAULT: u64 = 24 * 3600 * 1000;
 
-impl Default for TaskSpec {
-    fn default() -> Self {
-        Self {
-            namespace: NAMESPACE_DEFAULT.to_owned(),
-            queue: "default".to_owned(),
-            capabilities: Vec::new(),
-            content_type: "application/octet-stream".to_owned(),
-            input: Payload::default(),
-            priority: 5,
-            not_before: None,
-            deadline: None,
-            timeouts: Timeouts::default(),
-            retry: Retry::default(),
-            idempotency_key: None,
-            labels: BTreeMap::new(),
-            trace: TraceId::default(),
-            retention_ms: RETENTION_MS_DEFAULT,
-            deterministic: false,
-            liars_max: 0,
-        }
-    }
+/// The `retention_ms` for a retention that the owner has chosen. Exactly a day stands for no choice,
+/// so it becomes a millisecond longer.
+pub const fn chosen_retention_ms(ms: u64) -> u64 {
+    if ms == RETENTION_MS_DEFAULT { ms + 1 } else { ms }
 }
 
 /// The label under which programs can also set and read a task's fairness key.
@@ -294,23 +212,22 @@ pub const LABEL_FAIRNESS_KEY: &str = "quorate.fairness-key";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submission {
     /// The submitted task.
-    pub spec: TaskDefinition,
+    pub spec: TaskSpec,
     /// The accepting node's id, incarnation and a counter. For a task without an idempotency key,
     /// this lets the node retry after a leader change without submitting twice.
     pub nonce: (u64, u64, u64),
     /// Whether the submitter set `retry.attempts_max`, so that attempts lost with a worker count
-    /// against it. Must be false below feature level 11.
+    /// against it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub counts_lost: bool,
-    /// If not 0, the ledger sets `not_before` to this many milliseconds after the submission. Must
-    /// be 0 below feature level 15.
+    /// If not 0, the ledger sets `not_before` to this many milliseconds after the submission.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub delay_ms: u64,
 }
 
 impl Submission {
     /// Creates a submission whose lost attempts do not count against `retry.attempts_max`.
-    pub const fn new(spec: TaskDefinition, nonce: (u64, u64, u64)) -> Self {
+    pub const fn new(spec: TaskSpec, nonce: (u64, u64, u64)) -> Self {
         Self { spec, nonce, counts_lost: false, delay_ms: 0 }
     }
 }
@@ -370,6 +287,8 @@ impl fmt::Display for TaskState {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
     use crate::cbor;
 
@@ -382,7 +301,6 @@ mod tests {
         assert_eq!(cbor::decode::<TaskSpec>(&bytes, 4096).ok(), Some(spec));
     }
 
-    /// Binaries below feature level 9 reject both fields.
     #[test]
     fn comparison_fields_are_encoded_only_when_set() {
         let of = |deterministic, byzantine| {

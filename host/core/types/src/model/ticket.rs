@@ -29,12 +29,14 @@ const SIGNALS_MAX: usize = 16;
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum TicketVerb {
-    /// Read the session's events, and the messages of its unfinished turns.
+    /// Read the session's events.
     Events,
     /// Send messages.
     Send,
     /// Stop turns.
     Stop,
+    /// With `events`, also read the messages of unfinished turns, from any sender.
+    Queued,
 }
 
 /// The request of `POST /v1/sessions/{capability}/{name}/tickets`.
@@ -77,6 +79,10 @@ impl TicketRequest {
             format!("a ticket names at most {SIGNALS_MAX} signals")
         } else if self.signals.contains("") {
             "the name of a signal must not be empty".to_owned()
+        } else if self.allow.contains(&TicketVerb::Queued)
+            && !self.allow.contains(&TicketVerb::Events)
+        {
+            "queued messages are part of the stream of events; add `events` to `allow`".to_owned()
         } else if self.allow.is_empty() && self.signals.is_empty() {
             "the ticket would allow nothing; fill `allow` or `signals`".to_owned()
         } else {

@@ -1,10 +1,11 @@
-//! Read-only records that the API returns, with the same shape in JSON and CBOR.
+//! Read-only records that the API returns, and that nodes send to each other.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::agent::{AgentSpec, LoadSample, Requirements};
 use crate::attestation::Attestation;
@@ -14,8 +15,10 @@ use crate::id::{
 use crate::passthrough::{Passthrough, ResponseHead};
 use crate::rollout::{RolloutView, Step};
 use crate::routing::{CallHints, Rejection};
+use crate::run::RunView;
 use crate::task::{Payload, TaskSpec, TaskState};
 use crate::time::Time;
+use crate::workflow::{JournalEntry, WorkflowFields};
 
 /// The result of one submission.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -28,6 +31,8 @@ pub struct Submitted {
 
 /// A task's current state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(remote = "Self")]
+#[schemars(!remote)]
 pub struct TaskView {
     /// The task's id.
     pub id: TaskId,
@@ -56,6 +61,46 @@ pub struct TaskView {
     /// The attested results, for a task whose results are compared.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub found: Vec<Attestation>,
+    /// The task's place in a workflow, if a node has read it together with the task's state. Only
+    /// nodes exchange this field. The API has its content beside the task, in `WithWorkflow`.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none", default, deserialize_with = "unless_json")]
+    #[schemars(skip)]
+    pub workflow: Option<WorkflowFields>,
+    /// The task's version, pause and cancel. It is read and exchanged like `workflow`.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none", default, deserialize_with = "unless_json")]
+    #[schemars(skip)]
+    pub run: Option<Box<RunView>>,
+}
+
+impl Serialize for TaskView {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if serializer.is_human_readable() && (self.workflow.is_some() || self.run.is_some()) {
+            return Self::serialize(
+                &Self { workflow: None, run: None, ..self.clone() },
+                serializer,
+            );
+        }
+        Self::serialize(self, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for TaskView {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::deserialize(deserializer)
+    }
+}
+
+fn unless_json<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
+where
+    D: Deserializer<'de>,
+    T: Deserialize<'de>,
+{
+    if deserializer.is_human_readable() {
+        return IgnoredAny::deserialize(deserializer).map(|_ignored| None);
+    }
+    Option::deserialize(deserializer)
 }
 
 impl TaskView {
@@ -91,6 +136,12 @@ pub struct LeaseGrant {
     pub lease: LeaseView,
     /// The task.
     pub spec: TaskSpec,
+    /// For a turn, the whole state of its session, unless the worker must read it.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub state: Option<BTreeMap<String, Payload>>,
+    /// The task's whole journal, unless the worker must read it.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub journal: Option<Vec<JournalEntry>>,
 }
 
 /// One routing decision, for `why`.
@@ -327,7 +378,7 @@ pub struct CallSpec {
     /// The labels and the cost. A client sends them to the routing node, which does not pass them on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hints: Option<Box<CallHints>>,
-    /// Set if the call is an HTTP request, which needs feature level 26.
+    /// Set if the call is an HTTP request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<Box<Passthrough>>,
 }
@@ -393,8 +444,6 @@ impl CallEvent {
         matches!(self, Self::Done { .. } | Self::Rejected(_))
     }
 }
-
-renamed! { Why => RoutingHistory }
 
 #[cfg(test)]
 mod tests {

@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::attestation::AttemptResult;
 use crate::base::schema::text_schema;
+use crate::broadcast::BroadcastDelivery;
 use crate::id::{
     AgentId, Digest, Incarnation, NodeId, ParseIdError, TaskId, Token, TraceId,
     text_or_compact_serde,
@@ -19,14 +20,10 @@ use crate::routing::Metrics;
 use crate::run::Pause;
 use crate::session::Effects;
 use crate::task::Payload;
-use crate::task_info::LeasedTask;
 use crate::view::LeaseGrant;
 
 /// Maximum items in each list of one exchange: results, replies, running calls and new calls.
 pub const EXCHANGE_ITEMS_MAX: usize = 1024;
-
-/// The feature level that adds progress, streamed output and deferral for external workers.
-pub const FEATURE_LEVEL_HANDLERS: u32 = 18;
 
 /// One attempt of a call at an external worker. The text form is opaque to workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -95,7 +92,7 @@ pub struct WorkerCall {
 }
 
 /// The answer to a poll.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Work {
     /// The leased tasks.
     pub leases: Vec<LeaseGrant>,
@@ -104,21 +101,12 @@ pub struct Work {
     /// The calls that the poll listed as running, and whose callers no longer wait.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cancelled: Vec<WorkerCallId>,
-}
-
-/// The answer to a poll, before the API converts it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PolledWork {
-    /// The leased tasks.
-    pub leases: Vec<LeasedTask>,
-    /// The calls.
-    pub calls: Vec<WorkerCall>,
-    /// The calls that the poll listed as running, and whose callers no longer wait.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub cancelled: Vec<WorkerCallId>,
     /// The heads of those calls that are HTTP requests, in the order of `calls`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub heads: Vec<(WorkerCallId, RequestHead)>,
+    /// Broadcasts that want no reply. Only a standing poll gets any here, and others in `calls`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub broadcasts: Vec<BroadcastDelivery>,
 }
 
 /// A long poll for leases and calls.
@@ -145,7 +133,7 @@ pub struct WorkPoll {
     /// A lower limit than `max` for calls.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_calls: Option<u32>,
-    /// Whether the poll feeds an open response, so that another poll follows its work at once.
+    /// Whether the poll feeds a worker's stream, so that another poll follows its work at once.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_standing: bool,
 }
@@ -233,7 +221,7 @@ pub struct AttemptEnd {
     /// The signature of the worker's node, if the task's results are compared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signature: Option<[Digest; 2]>,
-    /// The state and events that commit with a result. Requires feature level 26.
+    /// The state and events that commit with a result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effects: Option<Box<Effects>>,
 }
@@ -271,8 +259,6 @@ pub enum WorkerRequest {
     Progress(TaskId, Token, Progress),
     /// Adds to a leased task's output at the shard's leader. Answered by `Reply::Done`.
     TaskOutput(TaskId, Token, OutputPart),
-    /// Waits briefly for a task's output after this position. Answered by `Reply::Output`.
-    ReadOutput(TaskId, OutputPosition),
     /// Ends an attempt without a result or a failure. Answered by `Reply::Done`.
     DeferTask(Deferral),
     /// Ends an attempt, and pauses its run. Answered by `Reply::Done`.

@@ -9,7 +9,6 @@ use std::ops::Not;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::feature_level::{FEATURE_LEVEL_PAUSES, FEATURE_LEVEL_REPLAY, FEATURE_LEVEL_WORKFLOWS};
 use crate::id::{TaskId, Token};
 use crate::task::{Payload, Submission, TaskState};
 use crate::task_event::NewEvent;
@@ -21,6 +20,8 @@ pub const JOURNAL_ENTRIES_MAX: u32 = 50_000;
 pub const JOURNAL_BYTES_MAX: u64 = 64 << 20;
 /// Maximum name of an entry, bytes.
 pub const ENTRY_NAME_BYTES_MAX: usize = 256;
+/// Maximum types of one step's value, bytes.
+pub const TYPES_BYTES_MAX: usize = 64 << 10;
 /// Maximum entries in one write, and tasks in one graph.
 pub const WRITE_ENTRIES_MAX: usize = 1024;
 /// Maximum names in one wait, and dependencies in one graph.
@@ -93,6 +94,9 @@ pub struct JournalEntry {
     /// The result of the step or the task, or the signal's value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<Payload>,
+    /// The types that the encoding of the step's value has lost, in its writer's notation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub types: Option<String>,
     /// The reason why the step or the task did not succeed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
@@ -167,12 +171,28 @@ pub struct NewEntry {
     /// For a failed step, the facts that a replay needs. They become the entry's value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
+    /// For a step's value, the types that its encoding has lost. Requires feature level 28.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub types: Option<String>,
+    /// For a save, the lists of which it has only the new items. Requires feature level 28.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub extends: Option<Box<SaveExtension>>,
+}
+
+/// Makes a save add to the lists that the turn has saved before, instead of replacing them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SaveExtension {
+    /// The name of the turn's latest save.
+    pub save: String,
+    /// The keys of `append` whose items follow the saved ones.
+    pub keys: Vec<String>,
 }
 
 impl NewEntry {
     /// Creates an entry without the optional fields.
     pub const fn new(name: String, content: EntryContent) -> Self {
-        Self { name, content, began_after: None, cause: None }
+        Self { name, content, began_after: None, cause: None, types: None, extends: None }
     }
 }
 
@@ -205,10 +225,10 @@ pub enum EntryContent {
         sleep_ms: u64,
     },
     /// A message to a session, which is recorded as a step with an empty value. The ledger ignores
-    /// the nonce, and sets the namespace and the trace. Requires feature level 26.
+    /// the nonce, and sets the namespace and the trace.
     Send(Box<Submission>),
     /// Changes and appends to a session's state, which stay even if the turn fails. `None` deletes
-    /// its key. Requires feature level 27.
+    /// its key.
     Save(BTreeMap<String, Option<Payload>>, BTreeMap<String, Payload>),
 }
 
@@ -240,32 +260,17 @@ pub struct JournalWrite {
     pub handled: Vec<String>,
     /// The wait that ends the lease, unless it is already met.
     pub suspend: Option<Wait>,
-    /// The events to store. Requires feature level 26.
+    /// The events to store.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub events: Vec<NewEvent>,
 }
 
 impl JournalWrite {
-    /// The feature level from which every member understands the write.
-    pub fn level(&self) -> u32 {
-        let is_new = |entry: &NewEntry| {
-            entry.began_after.is_some()
-                || entry.cause.is_some()
-                || matches!(entry.content, EntryContent::Send(_))
-                || matches!(&entry.content, EntryContent::Child { submission, .. } if submission.spec.session.is_some())
-                || note::writable_kind(&entry.name).is_some()
-        };
-        let is_about_run = |entry: &NewEntry| {
-            matches!(entry.content, EntryContent::Save(..)) || note::is_about_run(&entry.name)
-        };
-
-        if self.entries.iter().any(is_about_run) {
-            FEATURE_LEVEL_PAUSES
-        } else if self.entries.iter().any(is_new) || !self.events.is_empty() {
-            FEATURE_LEVEL_REPLAY
-        } else {
-            FEATURE_LEVEL_WORKFLOWS
-        }
+    /// Whether an entry has `types` or `extends`, or is a note that release 0.1.0 refuses.
+    pub fn needs_safe_runs(&self) -> bool {
+        self.entries.iter().any(|it| {
+            it.types.is_some() || it.extends.is_some() || it.name.starts_with(note::LAST_WAIT)
+        })
     }
 }
 

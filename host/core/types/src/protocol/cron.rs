@@ -118,23 +118,35 @@ impl Field {
         format!("{prefix}{}", list.split(',').map(entry).collect::<Vec<_>>().join(","))
     }
 
-    /// Warns of a step that was probably meant as an interval.
-    fn step_warning(&self, entry: &str) -> Option<String> {
+    /// Describes a step that was probably meant as an interval.
+    fn misread_step(&self, entry: &str) -> Option<MisreadStep> {
         let Self { name, cycle, first, count, unit, .. } = *self;
         let (range, step) = entry.split_once('/')?;
         let step = step.parse::<usize>().ok()?;
         let is_whole_field = matches!(range, "*" | "?" | "") || self.offset(range) == Some(0);
         let effect = if step > count {
-            format!("is larger than the {name} field, so it matches only once per {cycle}")
+            format!("is larger than the {name} field, so it would match only once per {cycle}")
         } else if is_whole_field && step < count && step > count / 2 {
             let second = first + step;
             format!("starts again every {cycle}, so it matches {name}s {first} and {second}")
         } else {
             return None;
         };
+
         let advice = unit.map(|unit| format!("; for a fixed interval, use `@every {step}{unit}`"));
-        Some(format!("the step in `{entry}` {effect}{}", advice.unwrap_or_default()))
+        let text = format!("the step in `{entry}` {effect}{}", advice.unwrap_or_default());
+        Some(MisreadStep { text, is_too_large: step > count })
     }
+}
+
+struct MisreadStep {
+    text: String,
+    is_too_large: bool,
+}
+
+fn misread_steps(cron: &str) -> impl Iterator<Item = MisreadStep> {
+    let known = fields(cron).filter_map(|(text, field)| Some((text, field?)));
+    known.flat_map(|(text, field)| text.split(',').filter_map(move |one| field.misread_step(one)))
 }
 
 /// Rewrites full names and wrapping ranges as standard cron. Everything else stays as it is.
@@ -191,10 +203,12 @@ fn quartz_warning(cron: &str) -> Option<String> {
 
 /// The ways in which a valid expression may not mean what its author intended.
 pub fn warnings(cron: &str) -> Vec<String> {
-    let known = fields(cron).filter_map(|(text, field)| Some((text, field?)));
-    let steps = known
-        .flat_map(|(text, field)| text.split(',').filter_map(move |one| field.step_warning(one)));
-    steps.chain(quartz_warning(cron)).collect()
+    misread_steps(cron).map(|step| step.text).chain(quartz_warning(cron)).collect()
+}
+
+/// Refuses a step that is larger than its field.
+pub(crate) fn check_steps(cron: &str) -> Result<(), String> {
+    misread_steps(cron).find(|step| step.is_too_large).map_or(Ok(()), |step| Err(step.text))
 }
 
 #[cfg(test)]
@@ -235,8 +249,10 @@ mod tests {
     fn step_that_is_no_interval_gets_a_warning() {
         assert_eq!(
             warnings("*/90 * * * *"),
-            ["the step in `*/90` is larger than the minute field, so it matches only once per \
-              hour; for a fixed interval, use `@every 90m`"]
+            [
+                "the step in `*/90` is larger than the minute field, so it would match only once per \
+              hour; for a fixed interval, use `@every 90m`"
+            ]
         );
         for (cron, part) in [
             ("0/120 * * * * *", "`@every 120s`"),

@@ -13,10 +13,6 @@ use serde::{Deserialize, Serialize};
 use crate::agent::CapabilitySet;
 use crate::agent_log::LogQuery;
 use crate::base::tolerant::tolerant_in_responses;
-use crate::feature_level::{
-    FEATURE_LEVEL_LONG_LABELS, FEATURE_LEVEL_PROGRAMS, FEATURE_LEVEL_ROUTING,
-    FEATURE_LEVEL_SECRETS, FEATURE_LEVEL_SOURCE, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS,
-};
 use crate::id::{AgentId, Digest, Incarnation, Index, NodeId};
 use crate::plugin::Version;
 use crate::query::Consistency;
@@ -178,28 +174,6 @@ impl DeploymentSpec {
             stream_output: false,
         }
     }
-
-    /// The feature level that a deployment with these settings needs.
-    pub fn level(&self) -> u32 {
-        let grants = |name: &str| {
-            self.grants.iter().flatten().any(|it| it.trim().eq_ignore_ascii_case(name))
-        };
-        if crate::routing::has_long_label(&self.labels) {
-            FEATURE_LEVEL_LONG_LABELS
-        } else if grants("api") {
-            FEATURE_LEVEL_SOURCE
-        } else if grants("files") || !self.has_instance_settings_of(&Self::default()) {
-            FEATURE_LEVEL_PROGRAMS
-        } else if !self.labels.is_empty() || self.passthrough {
-            FEATURE_LEVEL_ROUTING
-        } else if !self.env.is_empty() || !self.secrets.is_empty() {
-            FEATURE_LEVEL_SECRETS
-        } else if !self.swarms.is_empty() {
-            FEATURE_LEVEL_SWARMS
-        } else {
-            FEATURE_LEVEL_WORKERS
-        }
-    }
 }
 
 impl Default for DeploymentSpec {
@@ -292,22 +266,6 @@ pub enum DeploymentRequest {
     KeptVersions(DeploymentName),
     /// Checks a component as for `Deploy`, and changes nothing.
     Check(DeploymentName, Digest, Box<DeploymentSpec>),
-}
-
-impl DeploymentRequest {
-    /// The feature level that the request needs. Below it, reads find no deployments.
-    pub fn level(&self) -> u32 {
-        match self {
-            Self::Deploy(_name, _digest, spec) => spec.level(),
-            Self::Scale(..) | Self::Undeploy(_) | Self::Report(..) | Self::Logs(..) => {
-                FEATURE_LEVEL_WORKERS
-            }
-            Self::ReportVersions(_) | Self::KeptVersions(..) | Self::Check(..) => {
-                FEATURE_LEVEL_SOURCE
-            }
-            Self::List(..) | Self::Get(..) => 1,
-        }
-    }
 }
 
 /// The progress of a deployment or of one replica.

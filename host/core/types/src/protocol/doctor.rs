@@ -9,10 +9,8 @@ use crate::base::tolerant::tolerant_in_responses;
 use crate::id::{Digest, GroupId, NodeId, TaskId};
 use crate::queue::ScopedName;
 use crate::rotation::SecretReport;
+use crate::session::SessionId;
 use crate::time::Time;
-
-/// The feature level from which a node can ask another for its [`NodeFacts`].
-pub const FEATURE_LEVEL_DOCTOR: u32 = 17;
 
 /// A clock that is off by more than this is reported, milliseconds.
 pub const CLOCK_SKEW_MS_MAX: u64 = 2000;
@@ -108,6 +106,13 @@ pub struct DiskSpace {
     pub size: u64,
 }
 
+impl DiskSpace {
+    /// The bytes that blobs leave free for the log: 5 % of the disk, up to 1 GiB.
+    pub fn log_reserve(self) -> u64 {
+        (self.size / 20).min(1 << 30)
+    }
+}
+
 /// The state of a node's machine, which the driver samples for the kernel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resources {
@@ -187,6 +192,9 @@ pub struct DrainProgress {
     pub tasks: usize,
     /// The deployments that serve here until their first replica on another node has started.
     pub deployments: usize,
+    /// Whether the node reaches no quorum, without which no task can record its result.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_quorum: bool,
 }
 
 /// The state of one server's copies of the blobs that records refer to.
@@ -230,6 +238,26 @@ pub struct StuckWork {
     /// The stores and caps that are nearly full.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stores: Vec<FullStore>,
+    /// The stored quotas that the shards together can exceed, each with the reason.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub uneven_quotas: Vec<(ScopedName, String)>,
+    /// The namespaces that have dead letters, each with their number. The largest is first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dead_letters: Vec<(String, u64)>,
+    /// The namespaces whose sessions keep many events, largest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub transcripts: Vec<KeptTranscripts>,
+}
+
+/// The events that the sessions of one namespace keep.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptTranscripts {
+    /// The namespace.
+    pub namespace: String,
+    /// The size of the events before compression.
+    pub bytes: u64,
+    /// The session that has most, with its bytes, if that has many.
+    pub largest: Option<(SessionId, u64)>,
 }
 
 /// A store, or a namespace's cap, that is nearly full.
@@ -281,7 +309,7 @@ pub struct ReachedLimit {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self", deny_unknown_fields)]
 pub struct Evictions {
-    /// The number of such tasks since the cluster reached feature level 22.
+    /// The number of such tasks so far.
     pub tasks: u64,
     /// The time of the latest eviction.
     pub last: Time,

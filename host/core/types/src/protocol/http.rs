@@ -27,13 +27,11 @@ pub use self::attempt::{
 };
 pub use self::blobs::{BlobStatus, ServerBlobs};
 use self::defaults::{one, yes};
-pub use self::exchange::{
-    CallAnswer, CallReport, Exchange, Exchanged, HEADER_PUSH_MS, PUSH_MS_MAX, PushEnd, Receipt,
-    TaskReport,
-};
+pub use self::exchange::{CallAnswer, CallReport, Exchange, Exchanged, Receipt, TaskReport};
 pub use self::gossip::{GossipBatch, GossipOutcome, GossipOutcomes};
 pub use self::names::{
-    capability_warning, key_warning, label_warning, name_of_segment, path_segment, signal_warning,
+    capability_warning, check_addressable, check_task_addressable, key_warning, label_warning,
+    name_of_segment, path_segment, signal_warning,
 };
 pub use self::recovery::{
     AgentDetails, AgentResponse, ExplanationResponse, Registration, TaskCounts, TasksLeft,
@@ -69,9 +67,9 @@ use crate::view::{
 
 /// The request's timeout, milliseconds. The node sends a response or a typed error by then.
 pub const HEADER_DEADLINE_MS: &str = "quorate-deadline-ms";
-/// Selects the shape of responses. Without it, they have no field that a released client rejects.
+/// Nodes ignore this header. Clients send it, because a node of 0.1.0 omits some fields without it.
 pub const HEADER_API_VERSION: &str = "quorate-api-version";
-/// The value of [`HEADER_API_VERSION`] for clients that ignore unknown fields.
+/// The value of [`HEADER_API_VERSION`].
 pub const API_VERSION: u32 = 2;
 /// The agent that answered a call.
 pub const HEADER_AGENT: &str = "quorate-agent";
@@ -365,11 +363,6 @@ impl VersionStatsView {
         let (p50_us, p99_us) = (latencies.percentile(500_000), latencies.percentile(990_000));
         Self { epoch, choices, calls, errors, traps, differed, p50_us, p99_us }
     }
-}
-
-renamed! {
-    ArmView => VersionStatsView, TaskAnswer => TaskResponse, Trial => CanaryReport,
-    WhyAnswer => WhyResponse,
 }
 
 /// The response to `GET /v1/kv/{key}`.

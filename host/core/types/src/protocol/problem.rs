@@ -6,13 +6,18 @@ use std::borrow::Cow;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize, Serializer};
 
-pub use crate::error::legacy::{ASK_A_SERVER, INPUT_REFUSED, PERMISSION_DENIED};
-use crate::error::{ErrorCode, RequestError, legacy};
+pub use crate::error::stored::INPUT_REFUSED;
+use crate::error::{ErrorCode, RequestError};
 use crate::id::TraceId;
 use crate::limits::{INLINE_BYTES_MAX, KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
 
-/// The codes that refine a kind, each with its title. A [`Problem`] is released and exhaustive, so
-/// its title holds the code: both sides translate with their own copy of this table.
+/// The start of a denial that concerns the caller's token, not its content.
+pub const PERMISSION_DENIED: &str = "permission denied: ";
+/// A part of the message with which a worker node refuses a request that only a server may serve.
+pub const ASK_A_SERVER: &str = "send the request to a server";
+
+/// The codes that refine a kind, each with its title. A [`Problem`] holds its code in its title, and
+/// both sides translate with their own copy of this table.
 const REFINED: [(ErrorCode, &str); 12] = [
     (ErrorCode::ConditionFailed, "Condition failed"),
     (ErrorCode::NeedsUpgrade, "Feature level too low"),
@@ -194,7 +199,7 @@ impl JsonSchema for Problem {
 
 impl Serialize for Problem {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // The native stream's frames keep their released bytes unless the code says more.
+        // The native stream's frames omit a code that says no more than the kind.
         let is_implied = !serializer.is_human_readable() && self.code() == self.kind.code();
         let code = if is_implied { String::new() } else { self.code().name().to_owned() };
 
@@ -221,13 +226,8 @@ impl From<ProblemBody> for Problem {
         let problem =
             Self { kind, title, status, detail, next, trace, retry_after_ms, limit_bytes };
 
-        let code = if code.is_empty() {
-            let worded = legacy::code_of_problem(kind.code(), &problem.detail, &problem.next);
-            worded.unwrap_or_else(|| problem.code())
-        } else {
-            ErrorCode::from_name(&code).unwrap_or(kind.code())
-        };
-        problem.with_code(code)
+        // The native stream omits a code that the kind implies, and a later release may add codes.
+        problem.with_code(ErrorCode::from_name(&code).unwrap_or(kind.code()))
     }
 }
 
@@ -285,6 +285,9 @@ impl From<RequestError> for Problem {
             RequestError::NotFound(_) => {
                 let next = "check the id, or list the existing resources";
                 Self::new(ProblemKind::NotFound, detail, next)
+            }
+            RequestError::Conflict(_) if code == ErrorCode::NeedsUpgrade => {
+                Self::new(ProblemKind::Conflict, detail, "repeat the request after the raise")
             }
             RequestError::Conflict(_) => {
                 Self::new(ProblemKind::Conflict, detail, "read the current state before retrying")
@@ -398,29 +401,24 @@ mod tests {
             assert_eq!(json["code"], code.name());
 
             json["title"] = "Permission denied".into();
-            json["detail"] = legacy::NEEDS_UPGRADE.into();
+            json["detail"] = "another wording".into();
             let received: Problem = serde_json::from_value(json).expect("decoded");
             assert_eq!(received.code(), code);
         }
     }
 
     #[test]
-    fn absent_or_unknown_code_is_derived() {
-        let code_of = |code: Option<&str>, detail: &str| {
-            let mut json = serde_json::json!({
-                "type": "urn:quorate:problem:conflict", "title": "", "status": 409, "detail": detail,
-            });
-            if let Some(code) = code {
-                json["code"] = code.into();
-            }
-            serde_json::from_value::<Problem>(json).expect("decoded").code()
-        };
+    fn absent_or_unknown_code_is_that_of_the_kind() {
+        let absent = serde_json::json!({
+            "type": "urn:quorate:problem:conflict", "title": "", "status": 409, "detail": "cause",
+        });
+        let mut unknown = absent.clone();
+        unknown["code"] = "of-a-later-release".into();
 
-        let old_wording = "a quota requires a higher feature level";
-        assert_eq!(code_of(None, old_wording), ErrorCode::NeedsUpgrade);
-        assert_eq!(code_of(None, "the token is stale"), ErrorCode::Conflict);
-        assert_eq!(code_of(Some("conflict"), old_wording), ErrorCode::Conflict);
-        assert_eq!(code_of(Some("of-a-later-release"), old_wording), ErrorCode::Conflict);
+        for json in [absent, unknown] {
+            let problem: Problem = serde_json::from_value(json).expect("decoded");
+            assert_eq!(problem.code(), ErrorCode::Conflict);
+        }
     }
 
     #[test]

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::GroupId;
 use crate::query::{Consistency, TaskFilter};
-use crate::task::{TaskDefinition, TaskSpec, TaskState};
+use crate::task::{TaskSpec, TaskState};
 
 /// The name of a queue, a schedule or a secret, with its namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -90,7 +90,7 @@ pub struct QueueInfo {
     /// The queue's tasks by state. States without tasks are omitted.
     pub counts: BTreeMap<TaskState, u64>,
     /// The running tasks, plus the ready ones that could start within 30 seconds if there were enough
-    /// agents. Absent only if a server of an older release has answered.
+    /// agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub demand: Option<u64>,
 }
@@ -134,12 +134,7 @@ pub struct LabelFilter {
 
 impl LabelFilter {
     /// Whether a task meets the condition.
-    pub fn matches(&self, spec: &TaskSpec) -> bool {
-        self.accepts(spec.labels.get(&self.name).map(String::as_str))
-    }
-
-    /// Like [`Self::matches`], for a node.
-    pub fn selects(&self, task: &TaskDefinition) -> bool {
+    pub fn matches(&self, task: &TaskSpec) -> bool {
         self.accepts(task.label(&self.name))
     }
 
@@ -182,20 +177,10 @@ pub struct TaskQuery {
 }
 
 impl TaskQuery {
-    /// Whether `filter` alone says the same, so that every release can answer the query.
-    pub fn is_plain(&self) -> bool {
-        self.labels.is_empty() && self.capabilities.is_empty() && !self.newest_first
-    }
-
     /// Whether a task has the queue, the labels and the capabilities of this query.
-    pub fn matches(&self, spec: &TaskSpec) -> bool {
-        self.selects(&spec.clone().into())
-    }
-
-    /// Like [`Self::matches`], for a node.
-    pub fn selects(&self, task: &TaskDefinition) -> bool {
+    pub fn matches(&self, task: &TaskSpec) -> bool {
         self.filter.queue.as_ref().is_none_or(|queue| *queue == task.queue)
-            && self.labels.iter().all(|label| label.selects(task))
+            && self.labels.iter().all(|label| label.matches(task))
             && self.capabilities.iter().all(|name| task.capabilities.contains(name))
     }
 }
@@ -216,18 +201,30 @@ pub struct TaskSearch {
     /// Leaves out the children of other tasks.
     pub only_roots: bool,
     /// Selects the tasks that wait for a signal, child, sleep or dependency, or with `false` all
-    /// others. Such a task's state is `queued`. Requires feature level 26.
+    /// others. Such a task's state is `queued`.
     pub waiting: Option<bool>,
-    /// Selects the task that was submitted with this idempotency key. Requires feature level 26.
+    /// Selects the task that was submitted with this idempotency key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idempotency_key: Option<String>,
     /// Selects the paused runs, or with `false` all other tasks. A paused run's state is
-    /// `retrying`. Requires feature level 27.
+    /// `retrying`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub paused: Option<bool>,
+    /// Selects the runs that have yet to compensate for a cancel, or with `false` all other tasks.
+    /// Such a run can be in any unfinished state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cancelling: Option<bool>,
 }
 
 impl TaskSearch {
+    /// Whether a task in this state can match.
+    pub fn allows(&self, state: TaskState) -> bool {
+        if self.cancelling == Some(true) && state.is_final() {
+            return false;
+        }
+        self.query.filter.state.is_none_or(|wanted| wanted == state)
+    }
+
     /// Leaves out the children of other tasks.
     #[must_use]
     pub fn roots(self) -> Self {

@@ -1,7 +1,5 @@
 //! Fairness keys, and quotas: rules that limit a namespace, a queue, or each matching fairness key.
 
-mod rule;
-
 use std::borrow::Cow;
 use std::fmt;
 use std::ops::Not;
@@ -11,17 +9,12 @@ use std::time::Duration;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
-pub use self::rule::QuotaRule;
 use crate::base::tolerant::tolerant_in_responses;
-use crate::error::RequestError;
-use crate::feature_level::{
-    FEATURE_LEVEL_BLOB_CAPS, FEATURE_LEVEL_CAPS, FEATURE_LEVEL_QUEUE_KEYS, FEATURE_LEVEL_QUOTAS,
-};
+use crate::error::{RequestError, check_size};
 use crate::id::GroupId;
 use crate::parse;
 use crate::query::Consistency;
 use crate::queue::ScopedName;
-use crate::task::{LABEL_FAIRNESS_KEY, TaskSpec};
 
 /// Maximum `running`, `waiting`, `burst`, and count of a rate.
 pub const QUOTA_LIMIT_MAX: u64 = 1_000_000_000;
@@ -29,20 +22,8 @@ pub const QUOTA_LIMIT_MAX: u64 = 1_000_000_000;
 pub const WEIGHT_MAX: u32 = 1_000;
 /// Maximum period of a rate, and time for which a burst may be borrowed: a year.
 const PERIOD_MAX: Duration = Duration::from_secs(366 * 86_400);
-
-impl TaskSpec {
-    /// The key by which this task shares slots with the others of its priority.
-    pub fn fairness_key(&self) -> Option<&str> {
-        self.labels.get(LABEL_FAIRNESS_KEY).map(String::as_str).filter(|key| !key.is_empty())
-    }
-
-    /// Sets the fairness key, such as a tenant's name. Requires feature level 21.
-    #[must_use]
-    pub fn with_fairness_key(mut self, key: impl Into<String>) -> Self {
-        self.labels.insert(LABEL_FAIRNESS_KEY.to_owned(), key.into());
-        self
-    }
-}
+/// Maximum pattern, bytes, which is that of a label's value.
+const PATTERN_BYTES_MAX: usize = 256;
 
 /// A number of starts per period. In JSON it is text, such as `20/s` or `500/10m`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,11 +139,10 @@ pub struct StoredAmounts {
     /// Swarms.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub swarms: Option<u64>,
-    /// Deployments. Requires feature level 26, and in a response `quorate-api-version: 2`.
+    /// Deployments.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deployments: Option<u64>,
-    /// The bytes of the blobs that the namespace refers to. Requires feature level 26, and in a
-    /// response `quorate-api-version: 2`.
+    /// The bytes of the blobs that the namespace refers to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub blob_bytes: Option<u64>,
 }
@@ -181,7 +161,7 @@ impl StoredAmounts {
         self.amounts().into_iter().chain(added)
     }
 
-    /// The fields of feature level 22, with their names. [`Self::named`] has all fields.
+    /// The fields that a digest covers even if they are unset. [`Self::named`] has all fields.
     pub const fn amounts(&self) -> [(&'static str, Option<u64>); 7] {
         let Self { keys, key_bytes, leases, locks, idempotency_keys, schedules, swarms, .. } =
             *self;
@@ -218,7 +198,6 @@ impl StoredAmounts {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(remote = "Self", default, deny_unknown_fields)]
 #[schemars(!remote)]
-#[non_exhaustive]
 pub struct Quota {
     /// The queue that the quota covers. With `key`, it covers each matching key within this queue.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -250,7 +229,7 @@ pub struct Quota {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = WEIGHT_MAX))]
     pub weight: Option<u32>,
-    /// The most records that the namespace may store, each at least 1. Requires feature level 22.
+    /// The most records that the namespace may store, each at least 1.
     #[serde(skip_serializing_if = "StoredAmounts::is_empty")]
     pub stored: StoredAmounts,
 }
@@ -265,7 +244,8 @@ impl Quota {
 
     /// The burst that applies under `rate`.
     pub fn effective_burst(&self) -> u64 {
-        QuotaRule::from(self.clone()).effective_burst()
+        let default = |rate: Rate| rate.count * 100 / rate.period_ms;
+        self.burst.or(self.rate.map(default)).unwrap_or(0).max(1)
     }
 
     /// Validates the definition.
@@ -273,7 +253,105 @@ impl Quota {
     /// # Errors
     /// `Invalid` or `TooLarge`, naming the field.
     pub fn check(&self) -> Result<(), RequestError> {
-        QuotaRule::from(self.clone()).check()
+        let invalid = |reason: String| Err(RequestError::Invalid(reason));
+        let Self { queue, key, running, waiting, rate, burst, ordered, weight, stored } = self;
+        for (field, value, max) in [
+            ("running", *running, QUOTA_LIMIT_MAX),
+            ("waiting", *waiting, QUOTA_LIMIT_MAX),
+            ("burst", *burst, QUOTA_LIMIT_MAX),
+            ("weight", weight.map(u64::from), WEIGHT_MAX.into()),
+        ] {
+            if let Some(value) = value.filter(|value| !(1..=max).contains(value)) {
+                let hint = if field == "running" { "; to stop a queue, pause it" } else { "" };
+                return invalid(format!("`{field}` is {value}; it must be from 1 to {max}{hint}"));
+            }
+        }
+        if let Some((field, _cap)) = stored.named().find(|(_, cap)| *cap == Some(0)) {
+            return invalid(format!("`stored.{field}` is 0; it must be at least 1"));
+        }
+        if let Some(pattern) = key {
+            check_size("the field `key`", pattern.len(), PATTERN_BYTES_MAX)?;
+            if pattern.is_empty() || pattern.strip_suffix('*').unwrap_or(pattern).contains('*') {
+                return invalid(format!(
+                    "the pattern `{pattern}` is invalid; give one key, or a prefix followed by one \
+                     `*`, such as `tenant/*`"
+                ));
+            }
+        }
+        let is_too_long = |rate: Rate| {
+            let borrowed = u128::from(self.effective_burst()) * u128::from(rate.period_ms);
+            borrowed / u128::from(rate.count) > PERIOD_MAX.as_millis()
+        };
+        let defect = if queue.is_some() && key.is_some() && (*ordered || weight.is_some()) {
+            "`ordered` and `weight` apply to a key in all queues; leave out `queue`"
+        } else if key.is_none() && (*ordered || weight.is_some()) {
+            "`ordered` and `weight` apply to fairness keys; add `key`"
+        } else if !stored.is_empty() && !self.is_for_namespace() {
+            "caps on stored records apply to a whole namespace; leave out `queue` and `key`"
+        } else if burst.is_some() && rate.is_none() {
+            "`burst` needs a `rate`"
+        } else if rate.is_some_and(is_too_long) {
+            "`burst` is more than `rate` allows in a year; lower it"
+        } else if running.or(*waiting).is_none()
+            && rate.is_none()
+            && !ordered
+            && weight.is_none()
+            && stored.is_empty()
+        {
+            "the quota sets nothing; give `running`, `waiting`, `rate`, `ordered`, `weight` or a cap \
+             on stored records"
+        } else {
+            return Ok(());
+        };
+        invalid(defect.to_owned())
+    }
+
+    /// Checks that this many shards together cannot exceed the quota. Each gets an equal part of a
+    /// limit, which the ledger rounds up.
+    ///
+    /// # Errors
+    /// `Invalid`, naming the field and the nearest values that can be kept.
+    pub fn check_divisible(&self, shards: u64) -> Result<(), RequestError> {
+        // A key's limits are not divided.
+        if self.key.is_some() || shards <= 1 {
+            return Ok(());
+        }
+
+        let refuse = |field: &str, value: u64, unit: &str, alternative: &str| {
+            let (below, above) =
+                (value - value % shards, value.div_ceil(shards).saturating_mul(shards));
+            let lower = if below == 0 { String::new() } else { format!("{below}{unit} or ") };
+            Err(RequestError::Invalid(format!(
+                "`{field}` is {value}{unit}, which the cluster's {shards} shards would exceed, because \
+                 each gets an equal part; use a multiple of {shards}, such as {lower}{above}{unit}{alternative}"
+            )))
+        };
+
+        let limits = [("running", self.running), ("waiting", self.waiting), ("burst", self.burst)];
+        for (field, limit) in limits {
+            if let Some(limit) = limit.filter(|limit| !limit.is_multiple_of(shards)) {
+                return refuse(field, limit, "", ", or set the quota on a fairness key");
+            }
+        }
+
+        // The system group has all swarms and deployments.
+        let divided = StoredAmounts { swarms: None, deployments: None, ..self.stored };
+        for (field, cap) in divided.named() {
+            if let Some(cap) = cap.filter(|cap| !cap.is_multiple_of(shards)) {
+                return refuse(&format!("stored.{field}"), cap, "", "");
+            }
+        }
+
+        // Every shard can start a task at once. Unless the burst allows that, a period stays within
+        // the rate only if each shard has a whole number of starts in it.
+        match self.rate {
+            Some(rate) if self.effective_burst() < shards && !rate.count.is_multiple_of(shards) => {
+                let text = rate.to_string();
+                let period = text.trim_start_matches(|it| it != '/');
+                refuse("rate", rate.count, period, &format!(", or set `burst` to {shards}"))
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 }
 
@@ -335,31 +413,17 @@ pub struct QuotaChange {
     /// The quota.
     pub id: ScopedName,
     /// The new definition, or `None` to remove the quota if it exists.
-    pub quota: Option<QuotaRule>,
+    pub quota: Option<Quota>,
     /// Whether the caller is limited to namespaces, and so may not touch a quota on a whole one.
     pub is_confined: bool,
 }
 
-impl QuotaChange {
-    /// The feature level from which every member understands the change.
-    pub fn level(&self) -> u32 {
-        match &self.quota {
-            Some(quota) if quota.queue.is_some() && quota.key.is_some() => FEATURE_LEVEL_QUEUE_KEYS,
-            Some(quota) if quota.stored.deployments.or(quota.stored.blob_bytes).is_some() => {
-                FEATURE_LEVEL_BLOB_CAPS
-            }
-            Some(quota) if !quota.stored.is_empty() => FEATURE_LEVEL_CAPS,
-            Some(_) | None => FEATURE_LEVEL_QUOTAS,
-        }
-    }
-}
-
-/// A request about quotas. Requires feature level 21.
+/// A request about quotas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QuotaRequest {
     /// Changes a quota in every shard.
     Change(Box<QuotaChange>),
-    /// The part of `Change` for one shard, or from feature level 22 for the system group.
+    /// The part of `Change` for one shard, or for the system group.
     ChangeIn(GroupId, Box<QuotaChange>),
     /// Lists a namespace's quotas. The reply is `Quotas`.
     List(String, Consistency),
@@ -368,6 +432,39 @@ pub enum QuotaRequest {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn limit_that_the_shards_would_exceed_is_refused() {
+        let check = |json: &str, shards| {
+            let quota: Quota = serde_json::from_str(json).unwrap();
+            quota.check_divisible(shards).map_err(|error| error.to_string())
+        };
+
+        for (json, field, advice) in [
+            (r#"{"queue": "q", "running": 1}"#, "`running`", "such as 4,"),
+            (r#"{"running": 10}"#, "`running`", "such as 8 or 12,"),
+            (r#"{"waiting": 7}"#, "`waiting`", "such as 4 or 8,"),
+            (r#"{"rate": "20/s", "burst": 5}"#, "`burst`", "such as 4 or 8,"),
+            (r#"{"rate": "1/m"}"#, "`rate`", "such as 4/m, or set `burst` to 4"),
+            (r#"{"rate": "5/10s"}"#, "`rate`", "such as 4/10s or 8/10s,"),
+            (r#"{"stored": {"locks": 1}}"#, "`stored.locks`", "such as 4"),
+            (r#"{"stored": {"blob_bytes": 1001}}"#, "`stored.blob_bytes`", "1000 or 1004"),
+        ] {
+            let refusal = check(json, 4).unwrap_err();
+            assert!(refusal.contains(field) && refusal.contains(advice), "{refusal}");
+            assert_eq!(check(json, 1), Ok(()));
+        }
+
+        for json in [
+            r#"{"running": 8, "waiting": 4, "rate": "20/s"}"#,
+            r#"{"rate": "1/m", "burst": 4}"#,
+            r#"{"rate": "41/s"}"#,
+            r#"{"queue": "q", "key": "*", "running": 1, "rate": "1/m"}"#,
+            r#"{"stored": {"keys": 1000, "swarms": 1, "deployments": 1}}"#,
+        ] {
+            assert_eq!(check(json, 4), Ok(()), "{json}");
+        }
+    }
 
     #[test]
     fn rate_needs_a_count_and_a_unit() {

@@ -19,6 +19,7 @@ use crate::kv::{Changes, KvRead, KvReadResult, KvRequest, KvResponse, KvWatch, L
 use crate::limits::FRAME_BYTES_MAX;
 use crate::passthrough::{RequestHead, ResponseHead};
 use crate::query::Consistency;
+use crate::swarm::{BroadcastReport, Envelope};
 use crate::task::TaskSpec;
 use crate::view::{CallSpec, Submitted};
 use crate::worker::{OutputPart, WorkerCall, WorkerCallId};
@@ -131,8 +132,7 @@ pub enum ClientFrame {
         /// The number of the request.
         id: u64,
     },
-    /// A request of `quorate agent proxy`, answered by `ServerFrame::Proxy`. A node of an earlier
-    /// release closes the stream, so this needs feature level 27.
+    /// A request of 0.1.0's `quorate agent proxy`, answered by `ServerFrame::Proxy`.
     #[serde(rename = "p")]
     Proxy {
         /// The request number, and the timeout in milliseconds, not counting a poll's wait.
@@ -141,6 +141,19 @@ pub enum ClientFrame {
         /// The request.
         #[serde(rename = "r")]
         request: ProxyRequest,
+    },
+    /// A message to a swarm, answered by `ServerFrame::Broadcast`.
+    #[serde(rename = "b")]
+    Broadcast {
+        /// The request number, and the message's deadline in milliseconds.
+        #[serde(rename = "i")]
+        header: (u64, u64),
+        /// The message, whose recipients must be a swarm.
+        #[serde(rename = "e")]
+        envelope: Box<Envelope>,
+        /// Whether the node first checks that it knows the latest members.
+        #[serde(rename = "c")]
+        consistency: Consistency,
     },
 }
 
@@ -213,6 +226,9 @@ pub enum ServerFrame {
     /// To `Proxy`.
     #[serde(rename = "p")]
     Proxy(u64, Result<ProxyAnswer, RequestError>),
+    /// To `Broadcast`.
+    #[serde(rename = "b")]
+    Broadcast(u64, Result<BroadcastReport, RequestError>),
 }
 
 /// An error from encoding or decoding a frame.

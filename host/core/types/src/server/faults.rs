@@ -147,16 +147,20 @@ pub struct Bugs {
     pub compaction_unreported: bool,
     /// ledger: a node that has announced its stop stays drained after its restart.
     pub stopping_mark_kept: bool,
-    /// ledger: a workflow whose result or state exceeds a cap becomes a dead letter.
+    /// ledger: a workflow whose result or state exceeds a cap fails.
     pub capped_workflow_failed: bool,
     /// ledger: a run that pauses on failure becomes a dead letter once its attempts are used up.
     pub pausing_run_abandoned: bool,
+    /// ledger: a cancel ends a run whose first step has been reported, without its compensation.
+    pub compensation_skipped: bool,
     /// ledger: the saves of a turn that does not complete are lost.
     pub saves_dropped: bool,
     /// gossip: a node skips the keys of an anti-entropy page, but records that it has seen them.
     pub gossip_repair_skipped: bool,
     /// kernel: no frames are relayed around a cut link.
     pub link_not_relayed: bool,
+    /// kernel: the initial raise of the feature level waits for a server that is lost.
+    pub raise_needs_every_server: bool,
     /// kernel: the requests and frames of a restricted worker node are not checked.
     pub restriction_ignored: bool,
     /// kernel: an arbiter checks an idempotency key against its replicas, but does not reserve it.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::service::{ReplyFuture, Source};
-use crate::task_info::LeasedTask;
+use crate::view::LeaseGrant;
 
 /// The URL under which a worker from source reaches its own node.
 pub const INTERNAL_URL: &str = "http://quorate.internal";
@@ -118,5 +118,5 @@ pub trait LocalApi: Send + Sync + 'static {
     ) -> ReplyFuture<Result<EgressResponse, EgressError>>;
 
     /// Encodes a lease as a worker gets it from a poll.
-    fn lease_json(&self, lease: LeasedTask) -> Bytes;
+    fn lease_json(&self, lease: LeaseGrant) -> Bytes;
 }

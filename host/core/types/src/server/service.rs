@@ -4,12 +4,14 @@
 //! Any node accepts any request and forwards it if needed; writes go to their group's leader.
 //! Writes are idempotent, so a node can retry them with a new leader.
 
+mod blob_access;
 mod erasure;
 mod gossip;
 mod keyring;
 pub mod op;
 mod permits;
 mod request;
+mod response;
 mod session;
 mod session_pack;
 mod spec;
@@ -24,14 +26,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use self::blob_access::{BlobAccess, BlobRightsChange};
 pub use self::erasure::{Erasure, PackRewrite};
 pub use self::gossip::{GossipKeys, GossipResults};
 pub use self::keyring::Keyring;
 pub use self::op::TypedRequest;
 pub use self::permits::Resource;
 pub use self::request::{Reply, Request};
+pub use self::response::{BLOB_PART_BYTES, LocalBlob, ReplyMemory};
 pub use self::session::{Delivery, EventQuery, Publication, SessionRequest, StateQuery, StreamId};
-pub use self::session_pack::{SessionPack, SessionPart, Span};
+pub use self::session_pack::{KeySpan, SessionPack, SessionPart, Span};
 pub use self::spec::{OpKind, OpSpec, WorkerNodeRead};
 pub use self::state_reader::StateReader;
 pub use self::subscription::{Page, SUBSCRIPTION_WINDOW_BYTES, Topic};
@@ -51,6 +55,7 @@ use crate::revision::EventRevision;
 pub use crate::rollout::RolloutAction;
 use crate::rotation::{Rotation, SecretId};
 use crate::sharding::ShardLayout;
+use crate::task::Payload;
 use crate::view::{CallEvent, CallSpec};
 
 /// Whether a node wants work. Workers move from a node in a later phase to one in an earlier phase.
@@ -105,8 +110,18 @@ pub trait NodeService: Send + Sync + 'static {
     /// Routes a call. The first error ends the stream, and dropping the stream cancels the call.
     fn call(&self, call: CallSpec) -> Box<dyn Source<Result<CallEvent, RequestError>>>;
 
+    /// Like [`NodeService::call`], for a caller that may read slowly. Its unread chunks are held in
+    /// `memory`.
+    fn call_within(
+        &self,
+        call: CallSpec,
+        _memory: Box<dyn ReplyMemory>,
+    ) -> Box<dyn Source<Result<CallEvent, RequestError>>> {
+        self.call(call)
+    }
+
     /// Follows a topic. An error ends the stream, and the reader may then subscribe again from its
-    /// position. `deadline_ms` limits the search for the leader. Requires feature level 27.
+    /// position. `deadline_ms` limits the search for the leader.
     fn subscribe(
         &self,
         _topic: Topic,
@@ -155,6 +170,33 @@ pub trait NodeService: Send + Sync + 'static {
     /// Reads a blob, from a peer if it is not stored locally, and verifies its digest.
     fn get_blob(&self, digest: Digest) -> ReplyFuture<Result<Bytes, RequestError>>;
 
+    /// Opens this node's copy of a blob. Returns `None` if that is missing or corrupt.
+    fn open_local_blob(&self, _digest: Digest) -> ReplyFuture<Option<LocalBlob>> {
+        Box::pin(std::future::ready(None))
+    }
+
+    /// Checks or records a use of blobs by a caller that is limited to `namespaces`. The other
+    /// methods for blobs serve any caller, so this must precede them.
+    fn access_blobs(
+        &self,
+        _namespaces: &BTreeSet<String>,
+        _access: BlobAccess,
+        _deadline_ms: u64,
+    ) -> ReplyFuture<Result<(), RequestError>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Like `access_blobs`, for the values that such a caller is about to store: it reads those
+    /// that are blobs, and mentions the digests in the others.
+    fn screen_values(
+        &self,
+        _namespaces: &BTreeSet<String>,
+        _values: Vec<Payload>,
+        _deadline_ms: u64,
+    ) -> ReplyFuture<Result<(), RequestError>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Streams events after a revision, or from now on. The stream ends with an error if the reader
     /// is too slow or the revision has been compacted.
     fn events(&self, after: Option<EventRevision>) -> Box<dyn Source<Result<Event, RequestError>>>;
@@ -165,6 +207,15 @@ pub trait NodeService: Send + Sync + 'static {
         _tasks: &BTreeSet<TaskId>,
     ) -> Box<dyn Source<Result<Event, RequestError>>> {
         self.events(None)
+    }
+
+    /// One of the tasks that is a turn which cannot start, because its session's state is in a lost
+    /// pack. A node that holds no tasks finds none.
+    fn turn_with_lost_pack(
+        &self,
+        _tasks: &BTreeSet<TaskId>,
+    ) -> ReplyFuture<Option<(TaskId, RequestError)>> {
+        Box::pin(std::future::ready(None))
     }
 
     /// Those of the tasks that are unfinished in this node's state, and in a namespace that
@@ -232,7 +283,7 @@ pub trait NodeService: Send + Sync + 'static {
         wall
     }
 
-    /// Returns this node's gossip keys. Fails if the cluster's feature level is too low for them.
+    /// Returns this node's gossip keys.
     fn gossip(&self) -> Result<Arc<dyn GossipKeys>, RequestError> {
         Err(RequestError::Conflict("this node serves no gossip keys".to_owned()))
     }
@@ -303,6 +354,21 @@ impl dyn NodeService + '_ {
         let reply = self.request(request, deadline_ms);
         async move { reply.await.and_then(unwrap_reply) }
     }
+
+    /// Gives `namespaces` the blob with this content, before a caller that is limited to them
+    /// stores it.
+    pub async fn claim_blob(
+        &self,
+        namespaces: &BTreeSet<String>,
+        content: &Bytes,
+        deadline_ms: u64,
+    ) -> Result<(), RequestError> {
+        // The blob may become a value, whose mentions then count.
+        self.screen_values(namespaces, vec![Payload::Inline(content.clone())], deadline_ms).await?;
+
+        let upload = BlobAccess::Upload(Digest::of_yielding(content).await);
+        self.access_blobs(namespaces, upload, deadline_ms).await
+    }
 }
 
 struct NoEvents;
@@ -312,6 +378,3 @@ impl<T: Send> Source<T> for NoEvents {
         Box::pin(async { None })
     }
 }
-
-#[doc(hidden)]
-pub use self::{RequestError as Refusal, RolloutAction as Steer};

@@ -76,7 +76,7 @@ codes! {
     ConditionFailed = "condition-failed",
     /// `If-Match` or `If-None-Match` is false.
     PreconditionFailed = "precondition-failed",
-    /// The node has no such route, perhaps because it is of an earlier release.
+    /// The node has no such route.
     NoSuchRoute = "no-such-route",
     /// A field, parameter, slot or built-in policy has another name.
     UnknownName = "unknown-name",
@@ -94,8 +94,8 @@ impl ErrorCode {
         Self::ALL.iter().copied().find(|code| code.name() == name)
     }
 
-    /// Appends the code to the reason of a [`RequestError`](super::RequestError). That type is
-    /// released and exhaustive, so its reason is the only place that carries a code to another node.
+    /// Appends the code to the reason of a [`RequestError`](super::RequestError). The ledger
+    /// stores that type, so its reason is the only place that can carry a code to another node.
     pub fn mark(self, reason: &str) -> String {
         format!("{reason}{}", self.tag())
     }

@@ -163,14 +163,26 @@ fn every_spelling_of_a_url_gives_the_clean_one() {
     for seed in 0..CASES {
         let rng = &mut Rng::new(seed);
         let host = pick(rng, &["127.0.0.1", "localhost", "[::1]", "Node-1.Example", "http"]);
-        let port = 81 + rng.below(65_000);
+        let port = 444 + rng.below(65_000);
         let scheme = pick(rng, &["", "http://", "HTTP://", "//"]);
         let text = format!("{scheme}{host}:{port}{}", pick(rng, &["", "/", "//"]));
-        let clean = format!("http://{}:{port}", host.to_lowercase());
+        let is_plain = scheme.contains(':') || !["Node-1.Example", "http"].contains(&host);
+        let expected = if is_plain { "http" } else { "https" };
+        let clean = format!("{expected}://{}:{port}", host.to_lowercase());
         assert_eq!(base_url(&padded(rng, &text)), Ok(clean), "{text}");
     }
     assert_eq!(base_url(":7400").as_deref(), Ok("http://127.0.0.1:7400"));
     assert_eq!(url("https://a/b").map(String::from).as_deref(), Ok("https://a/b/"));
+}
+
+#[test]
+fn url_without_a_scheme_is_plain_only_on_loopback() {
+    for host in ["LocalHost:1", "127.0.0.1:1", "127.8.9.1", "[::1]:1", "[::ffff:7f00:1]:1"] {
+        assert_eq!(base_url(host), Ok(format!("http://{}", host.to_lowercase())));
+    }
+    for host in ["node-1", "node-1:80", "192.0.2.1:1", "[2001:db8::1]:1", "127.0.0.1.example:1"] {
+        assert_eq!(base_url(host), Ok(format!("https://{host}")));
+    }
 }
 
 #[test]
@@ -211,8 +223,7 @@ fn text_files_are_decoded() {
         assert_eq!(text(bytes).as_deref(), Ok("a\n"));
     }
     assert_refused(text(b"a\n\xe9"), "line 2 is not valid UTF-8");
-    assert_refused(text(b"\xff\xfea"), "save the file as UTF-8");
-    assert_eq!((strip_bom("\u{feff}a"), strip_bom_bytes(b"\xef\xbb\xbfa")), ("a", &b"a"[..]));
+    assert_refused(text(b"\xff\xfe\n\0a"), "line 2 is not valid UTF-16LE; save the file as UTF-8");
 }
 
 #[test]

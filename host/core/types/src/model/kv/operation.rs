@@ -313,6 +313,21 @@ pub struct KvRequest {
 }
 
 impl KvRequest {
+    /// The values that the request may write to keys.
+    pub fn values(&self) -> impl Iterator<Item = &Value> {
+        let ops = self.operations.iter().flat_map(|operation| {
+            let (then, otherwise): (&[Op], &[Op]) = if let KvOperation::Txn(txn) = operation {
+                (&txn.then, &txn.otherwise)
+            } else if let KvOperation::Op(op) = operation {
+                (std::slice::from_ref(op), &[])
+            } else {
+                (&[], &[])
+            };
+            then.iter().chain(otherwise)
+        });
+        ops.filter_map(|op| if let Op::Put { value, .. } = op { Some(value) } else { None })
+    }
+
     /// Validates the namespace and the number of operations. Each operation is validated
     /// separately, and fails in its own result.
     pub fn check(&self) -> Result<(), RequestError> {
@@ -418,13 +433,6 @@ pub enum OperationResult {
 
 /// The results of a request's operations, in order.
 pub type KvResponse = Vec<Result<OperationResult, RequestError>>;
-
-renamed! { KvAnswer => KvResponse }
-#[doc(hidden)]
-pub use self::{
-    KvOperation as Act, LockOp as SeatAct, LockStatus as SeatStand, OpResult as OpDone,
-    OperationResult as Done,
-};
 
 #[cfg(test)]
 mod tests;

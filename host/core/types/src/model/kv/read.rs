@@ -258,10 +258,6 @@ pub struct Changes {
     pub seen: Revision,
 }
 
-renamed! { SeatInfo => LockInfo, SeatPage => LockPage }
-#[doc(hidden)]
-pub use self::{KvEvent as What, WatchTarget as Subject};
-
 #[cfg(test)]
 mod tests {
     use super::*;

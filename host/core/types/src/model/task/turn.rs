@@ -1,4 +1,4 @@
-//! The part of a task's definition that makes it a turn of a session.
+//! The part of a task's spec that makes it a turn of a session.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ pub struct SessionSettings {
     /// The time without a turn after which the session is deleted, milliseconds; 0 for never.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idle_ms: Option<u64>,
-    /// The time for which events are kept, milliseconds.
+    /// The time for which events are kept, milliseconds; 0 for as long as the session.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub events_ms: Option<u64>,
 }

@@ -1,5 +1,5 @@
 //! Notes: the entries in which workers and the ledger record facts about a run, as opposed to the
-//! handler's own steps and waits. Their names start with `$`. They require feature level 26.
+//! handler's own steps and waits. Their names start with `$`.
 
 use super::{ENTRY_CANCEL, ENTRY_INTERRUPTED, ENTRY_NAME_BYTES_MAX, EntryKind};
 
@@ -18,10 +18,17 @@ pub const TIMER: &str = "$timer/";
 pub const PATCH: &str = "$patch/";
 /// A replay began new work without asking for a recorded step. The value is a message in JSON.
 pub const DIVERGED: &str = "$diverged";
-/// Written by the ledger: a retry has removed entries, so older copies of the journal are wrong.
+/// Written by the ledger: entries have been removed, so older copies of the journal are wrong.
 pub const REWOUND: &str = "$rewound";
 /// `$unread/NAME`, written by the ledger: a signal whose name the handler used for something else.
 pub const UNREAD: &str = "$unread/";
+/// `$tried/STEP`, written by the ledger: a try of the step has failed, and may have had its effect.
+pub const TRIED: &str = "$tried/";
+/// Written by the ledger: the entries before this note are from a worker that may have skipped some
+/// of them in a replay, and that did not wait for the children that its handler never awaited.
+pub const UPGRADED: &str = "$upgraded";
+/// Written by the ledger: the handler was interrupted long ago, and must begin no further work.
+pub const OVERDUE: &str = "$overdue";
 
 /// `$failed/N/STEP`: N tries of the step have failed in this attempt. The value is the error. The
 /// ledger keeps this in the task's record, and not in the journal.
@@ -32,14 +39,23 @@ pub const SAVE: &str = "$save/";
 pub const ABORTED: &str = "$aborted/";
 /// `$doubt/STEP`: the step has no result, but may have had its effect before a graceful cancel.
 pub const DOUBT: &str = "$doubt/";
+/// `$last-wait/NAME`: this signal or sleep was the handler's last outcome before its interruption.
+/// The handler then asked for further work, and none of that is recorded.
+pub const LAST_WAIT: &str = "$last-wait/";
 /// `$events/N`: the hashes of the events outside steps, from the Nth on.
 pub const EVENTS: &str = "$events/";
-/// A component has run steps at once, which its replay cannot order. The value is a message in JSON.
+/// `$overlap/STEP`: a plugin's step ended while another was running, which its replay cannot repeat.
+/// Release 0.1.0 wrote one note without a step's name.
 pub const OVERLAP: &str = "$overlap";
 
 /// Whether an entry is a note.
 pub fn is_note(name: &str) -> bool {
     name.starts_with('$') && name != ENTRY_CANCEL && name != ENTRY_INTERRUPTED
+}
+
+/// Whether this note shows that the handler has begun a step.
+pub fn shows_step(name: &str) -> bool {
+    [RUNNING, RETRY, FAILED, TRIED, ABORTED].iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// The kind with which a worker may write this note, if it may.
@@ -56,9 +72,10 @@ pub fn retried_step(name: &str) -> Option<&str> {
     name.strip_prefix(RETRY)?.split_once('/').map(|(_number, step)| step)
 }
 
-/// Whether this is one of the notes that require feature level 27. Each has the kind of a step.
+/// Whether this is one of the notes about the run as a whole. Each has the kind of a step.
 pub fn is_about_run(name: &str) -> bool {
-    [FAILED, SAVE, ABORTED, DOUBT, EVENTS, OVERLAP].iter().any(|prefix| name.starts_with(prefix))
+    let prefixes = [FAILED, SAVE, ABORTED, DOUBT, LAST_WAIT, EVENTS, OVERLAP];
+    prefixes.iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// The failed tries and the step of a [`FAILED`] note.

@@ -1,4 +1,4 @@
-//! The versions of a deployment from source (feature level 27).
+//! The versions of a deployment from source.
 //!
 //! Such a deployment keeps an earlier version for as long as unfinished runs stay with it. Each
 //! replica serves all of those versions.
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::agent::CapabilitySet;
+use crate::agent::{CapabilitySet, VersionTie};
 use crate::id::{AgentId, Digest, Incarnation};
 
 /// The earlier versions that one deployment keeps. Every node with a replica has them all loaded.
@@ -23,8 +23,11 @@ pub struct SourceVersion {
     pub digest: Digest,
     /// The capabilities of its handlers.
     pub capabilities: CapabilitySet,
-    /// The capabilities whose runs pause on failure.
+    /// The capabilities whose tasks pause on failure, even before they have begun a step.
     pub pausing: BTreeSet<String>,
+    /// The capabilities whose runs never pause on failure, as in an agent's profile.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failing: Option<BTreeSet<String>>,
     /// The queues that it takes tasks from. With none, it serves every queue.
     pub queues: BTreeSet<String>,
 }
@@ -43,6 +46,21 @@ impl SourceVersion {
 
         let tied = versions.iter().find(|version| Some(version.name.as_str()) == tie);
         tied.or_else(|| versions.iter().find(has_handlers)).or(versions.first())
+    }
+
+    /// Like [`Self::choose`], but a run that is failing tries the newest version.
+    pub fn choose_for_run<'a>(
+        versions: &'a [Self],
+        capabilities: &[String],
+        tie: Option<&VersionTie>,
+    ) -> Option<&'a Self> {
+        let newest = Self::choose(versions, capabilities, None)?;
+        match tie {
+            Some(tie) if !tie.yields_to(&newest.name) => {
+                Self::choose(versions, capabilities, Some(&tie.version))
+            }
+            Some(_) | None => Some(newest),
+        }
     }
 
     /// The queues of all these versions, or none if one of them serves every queue.
@@ -69,6 +87,13 @@ pub struct ReplicaVersions {
     pub slots: u32,
     /// The swarms that the replica joins, if they have changed.
     pub swarms: Option<BTreeSet<String>>,
+}
+
+impl ReplicaVersions {
+    /// Whether one of the versions has `failing`.
+    pub fn checks_replay(&self) -> bool {
+        self.versions.iter().any(|version| version.failing.is_some())
+    }
 }
 
 /// An earlier version that a deployment keeps.
@@ -107,6 +132,7 @@ mod tests {
             digest: Digest::of(name.as_bytes()),
             capabilities: capabilities.iter().map(|name| (*name).to_owned()).collect(),
             pausing: BTreeSet::new(),
+            failing: None,
             queues: BTreeSet::new(),
         }
     }

@@ -16,7 +16,7 @@ pub struct NewToken {
     /// A unique name, under which the audit log records the token's actions.
     #[schemars(length(min = 1))]
     pub name: String,
-    /// The token's role. Required unless `backup_only` or `call_only` is set.
+    /// The token's role. Required unless `backup_only`, `call_only` or `metrics_only` is set.
     pub role: Option<Role>,
     /// Lets the token take backups and nothing else. Excludes `role` and `namespaces`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -25,6 +25,9 @@ pub struct NewToken {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(inner(length(min = 1)))]
     pub call_only: Vec<String>,
+    /// Lets the token read `/metrics` and nothing else. Excludes `role` and `namespaces`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub metrics_only: bool,
     /// The namespaces that the token is limited to. If empty, it is not limited.
     #[serde(default)]
     #[schemars(inner(length(min = 1)))]
@@ -48,9 +51,12 @@ pub struct NewInvitation {
     /// The role of the nodes that join. The default is `server`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<NodeRole>,
-    /// Restricts the nodes that join. Needs the role `worker`.
+    /// The namespaces, labels and hosts of the nodes that join. Needs the role `worker`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restriction: Option<Restriction>,
+    /// Whether the worker nodes have an administrator's rights. By default they are restricted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unrestricted: bool,
 }
 
 /// A new secret with its record. The cluster stores only the secret's hash. `Debug` omits it.

@@ -75,12 +75,15 @@ pub struct PauseTask {
     pub token: Token,
     /// The cause.
     pub reason: String,
+    /// Whether only a retry resumes the run, because another attempt could repeat an effect.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub until_retry: bool,
 }
 
 impl PauseTask {
     /// Creates a request.
     pub const fn new(token: Token, reason: String) -> Self {
-        Self { token, reason }
+        Self { token, reason, until_retry: false }
     }
 }
 

@@ -12,27 +12,6 @@ use crate::task::Payload;
 use crate::view::{LeaseGrant, LeaseView};
 use crate::worker::{EXCHANGE_ITEMS_MAX, WorkerCall, WorkerCallId};
 
-/// Asks that an exchange's response stay open for this many milliseconds after its first work, and
-/// carry further work as server-sent events.
-pub const HEADER_PUSH_MS: &str = "quorate-push-ms";
-/// The greatest value of [`HEADER_PUSH_MS`]. A worker that hangs still gets work for this long.
-pub const PUSH_MS_MAX: u64 = 5_000;
-
-/// The last event of pushed work.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
-pub struct PushEnd {
-    /// The time since the first event, milliseconds. Behind a buffering proxy, a worker sees less.
-    pub open_ms: u64,
-}
-
-impl PushEnd {
-    /// The end of a response that was open for this many milliseconds.
-    pub const fn new(open_ms: u64) -> Self {
-        Self { open_ms }
-    }
-}
-
 /// A reply to a call: `POST /v1/calls/{id}/reply`. It has either a result or an error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

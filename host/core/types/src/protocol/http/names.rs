@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use crate::error::RequestError;
+use crate::task::TaskSpec;
 use crate::workflow::{EntryKind, JournalPage, Waiting};
 
 /// The awaited signals that a warning names.
@@ -101,6 +103,27 @@ pub fn path_segment(name: &str) -> Cow<'_, str> {
 /// The inverse of [`path_segment`], for a decoded segment.
 pub fn name_of_segment(segment: &str) -> &str {
     segment.strip_prefix('/').filter(|name| is_dots(name)).unwrap_or(segment)
+}
+
+/// Refuses a new name that [`name_of_segment`] would read as another, so that no client could get or
+/// remove its resource. Only the API checks this, because stored logs may hold such names.
+pub fn check_addressable(what: &str, name: &str) -> Result<(), RequestError> {
+    let read = name_of_segment(name);
+    if read == name {
+        return Ok(());
+    }
+    Err(RequestError::Invalid(format!(
+        "{what} is `{name}`, which a URL reads as `{read}`; use another name"
+    )))
+}
+
+/// Applies [`check_addressable`] to each name of a task that can be part of a path.
+pub fn check_task_addressable(task: &TaskSpec) -> Result<(), RequestError> {
+    if let Some(session) = &task.session {
+        check_addressable("the session's name", &session.name)?;
+    }
+    check_addressable("the queue", &task.queue)?;
+    task.capabilities.iter().try_for_each(|name| check_addressable("a capability", name))
 }
 
 fn is_dots(segment: &str) -> bool {

@@ -138,20 +138,16 @@ pub struct TasksRemoved {
     pub count: u64,
     /// Tasks that could not be examined, because their pack is lost. Their trees stay.
     pub skipped: u64,
-    /// With `tree`: the unfinished tasks, whose trees stay.
+    /// The unfinished tasks, whose trees stay.
     #[serde(default, skip_serializing_if = "TasksLeft::is_empty")]
     pub unfinished: TasksLeft,
-    /// Without `tree`: the remaining children of the removed tasks.
-    #[serde(default, skip_serializing_if = "TasksLeft::is_empty")]
-    pub orphaned: TasksLeft,
 }
 
-/// The response to `POST /v1/tasks:retry` and `POST /v1/tasks:cancel`, and the counts of a removal.
+/// The response to `POST /v1/tasks:retry` and `POST /v1/tasks:cancel`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskCounts {
-    /// Tasks that were retried, cancelled or removed.
+    /// Tasks that were retried or cancelled.
     pub count: u64,
-    /// Matching tasks that could not be retried, because their deadline has passed. For a removal,
-    /// the tasks that the filter could not examine, because their pack is lost.
+    /// Matching tasks that could not be retried, because their deadline has passed.
     pub skipped: u64,
 }

@@ -1,4 +1,4 @@
-//! A task as people write it, in a request body or a spec file. [`TaskDefinition`] is the stored
+//! A task as people write it, in a request body or a spec file. [`TaskSpec`] is the stored
 //! form.
 
 use std::collections::BTreeMap;
@@ -14,8 +14,8 @@ use crate::limits::{ATTEMPTS_MAX, BYZANTINE_MAX, CAPABILITIES_MAX, LABELS_MAX, R
 use crate::parse;
 use crate::routing::{LABEL_COST, LABEL_ROUTING_KEY};
 use crate::task::{
-    LABEL_FAIRNESS_KEY, Payload, Retry, SessionSettings, SessionTarget, TaskDefinition, TaskSpec,
-    Timeouts,
+    LABEL_FAIRNESS_KEY, Payload, RETENTION_MS_DEFAULT, Retry, SessionSettings, SessionTarget,
+    TaskSpec, Timeouts, chosen_retention_ms,
 };
 use crate::time::Time;
 
@@ -72,7 +72,8 @@ pub struct TaskInput {
     cost: Option<u32>,
     /// The trace id; that of the request if omitted.
     trace: TraceId,
-    /// The time for which the finished task is stored, milliseconds; a day if omitted.
+    /// The time for which the finished task is stored, milliseconds. If omitted, that is a day, and
+    /// a dead letter stays until it is retried or removed.
     #[schemars(range(max = RETENTION_MS_MAX))]
     retention_ms: Option<u64>,
     /// Whether the same input always gives the same result.
@@ -154,21 +155,22 @@ impl TaskInput {
         self.retry.attempts_max.is_some() && self.retry != serialised_default
     }
 
-    /// Like [`Self::into_definition`], with the parent's namespace, queue and priority as defaults.
-    pub fn into_child(mut self, parent: &TaskDefinition) -> Result<TaskDefinition, RequestError> {
+    /// The Rust client and the CLI send a whole [`TaskSpec`], whose default retention is not a choice.
+    fn retention_ms(&self) -> u64 {
+        let is_whole_spec =
+            self.namespace.is_some() && self.content_type.is_some() && self.priority.is_some();
+        match self.retention_ms {
+            Some(ms) if is_whole_spec => ms,
+            Some(ms) => chosen_retention_ms(ms),
+            None => RETENTION_MS_DEFAULT,
+        }
+    }
+
+    /// Like [`Self::into_spec`], with the parent's namespace, queue and priority as defaults.
+    pub fn into_child(mut self, parent: &TaskSpec) -> Result<TaskSpec, RequestError> {
         self.queue.get_or_insert_with(|| parent.queue.clone());
         self.priority.get_or_insert(parent.priority);
-        self.into_definition(Some(&parent.namespace))
-    }
-
-    /// Like [`Self::into_child`], for a client.
-    pub fn into_child_spec(self, parent: &TaskSpec) -> Result<TaskSpec, RequestError> {
-        self.into_child(&parent.clone().into()).and_then(released_spec)
-    }
-
-    /// Like [`Self::into_definition`], for a client.
-    pub fn into_spec(self, namespace: Option<&str>) -> Result<TaskSpec, RequestError> {
-        self.into_definition(namespace).and_then(released_spec)
+        self.into_spec(Some(&parent.namespace))
     }
 
     /// Makes the task a turn of a session. The input's own capabilities follow the session's.
@@ -214,10 +216,7 @@ impl TaskInput {
 
     /// Fills in the defaults. `namespace` is the one that the request or command line names. Fails
     /// with `Invalid` if the input names another.
-    pub fn into_definition(
-        mut self,
-        namespace: Option<&str>,
-    ) -> Result<TaskDefinition, RequestError> {
+    pub fn into_spec(mut self, namespace: Option<&str>) -> Result<TaskSpec, RequestError> {
         self.add_routing_labels()?;
         if self.delay_ms > 0 && self.not_before.is_some() {
             let reason = "the fields `delay_ms` and `not_before` exclude each other; remove one";
@@ -239,9 +238,10 @@ impl TaskInput {
             return Err(RequestError::Invalid(reason.to_owned()));
         }
 
-        let default = TaskDefinition::default();
+        let default = TaskSpec::default();
         let retry = self.retry;
-        let task = TaskDefinition {
+        let retention_ms = self.retention_ms();
+        let task = TaskSpec {
             namespace: agreed_namespace(namespace, self.namespace)?,
             queue: self.queue.unwrap_or(default.queue),
             capabilities: self.capabilities,
@@ -261,24 +261,17 @@ impl TaskInput {
             labels: BTreeMap::new(),
             fairness_key: None,
             trace: self.trace,
-            retention_ms: self.retention_ms.unwrap_or(default.retention_ms),
+            retention_ms,
             deterministic: self.deterministic,
             liars_max: self.liars_max,
             session: self.session.map(|name| Box::new(SessionTarget { name, settings })),
         };
 
-        let task = task.with_all_labels(self.labels);
-        Ok(TaskDefinition { fairness_key: self.fairness_key.or(task.fairness_key), ..task })
-    }
-}
+        super::check_task_addressable(&task)?;
 
-/// A [`TaskSpec`] has no session, so a turn would become a plain task.
-fn released_spec(task: TaskDefinition) -> Result<TaskSpec, RequestError> {
-    if task.session.is_some() {
-        let reason = "the field `session` is not accepted here; use `quorate session send`";
-        return Err(RequestError::Invalid(reason.to_owned()));
+        let task = task.with_all_labels(self.labels);
+        Ok(TaskSpec { fairness_key: self.fairness_key.or(task.fairness_key), ..task })
     }
-    Ok(task.into())
 }
 
 /// A spec is serialised in microseconds and may be read again. Before March 1973 that number would
@@ -304,5 +297,27 @@ pub fn agreed_namespace(
         }
         (_, Some(field)) => Ok(field),
         (requested, None) => Ok(requested.unwrap_or(crate::task::NAMESPACE_DEFAULT).to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn retention_of_a_day_is_a_choice_unless_it_is_part_of_a_whole_spec() {
+        let retention_of = |body: Value| {
+            let input: TaskInput = serde_json::from_value(body).expect("a task");
+            let child = input.clone().into_child(&TaskSpec::default()).expect("a child");
+            assert_eq!(input.into_spec(None).expect("a task").retention_ms, child.retention_ms);
+            child.retention_ms
+        };
+
+        assert_eq!(retention_of(json!({})), 86_400_000);
+        assert_eq!(retention_of(json!(TaskSpec::default())), 86_400_000);
+        assert_eq!(retention_of(json!({ "retention_ms": 86_400_000 })), 86_400_001);
+        assert_eq!(retention_of(json!({ "retention_ms": 5 })), 5);
     }
 }

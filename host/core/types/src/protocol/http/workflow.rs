@@ -8,7 +8,7 @@ use crate::id::{TaskId, Token};
 use crate::problem::Problem;
 use crate::session::{StateAppends, StateChanges};
 use crate::task::Payload;
-use crate::workflow::{JournalWritten, TIMER_MS_MAX, WRITE_ENTRIES_MAX, Wait};
+use crate::workflow::{JournalWritten, SaveExtension, TIMER_MS_MAX, WRITE_ENTRIES_MAX, Wait};
 
 /// A new entry. It has exactly one of `value`, `error`, `child`, `send`, `signal`, `sleep_ms` and
 /// `state`.
@@ -28,6 +28,8 @@ pub struct EntryInput {
     pub began_after: Option<u64>,
     /// For a step's error, the facts that a replay needs. They are read back as the entry's `value`.
     pub cause: Option<String>,
+    /// For a step's value, the types that its encoding has lost. Only the writer's library reads them.
+    pub types: Option<String>,
     /// A task to spawn.
     pub child: Option<TaskInput>,
     /// Whether the child outlives its parent.
@@ -49,6 +51,8 @@ pub struct EntryInput {
     /// With `state`, a JSON array for each list of all items that the turn has added to it.
     #[serde(default)]
     pub append: StateAppends,
+    /// With `state`, the lists of which `append` has only the items since the previous save.
+    pub extends: Option<Box<SaveExtension>>,
 }
 
 /// A write to a journal: `POST /v1/tasks/{id}/journal`.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{EventQuery, Publication, Reply, Request, SessionRequest, StateQuery, WorkflowRequest};
+use super::{Publication, Reply, Request, SessionRequest, StateQuery, WorkflowRequest};
 use crate::access::{
     self, AccessChange, AccessList, AuditDetail, InvitationInfo, Joiner, TokenInfo,
 };
@@ -37,15 +37,14 @@ use crate::replay::{DetailedDecision, FailureDecision};
 use crate::restriction::Restriction;
 use crate::rollout::{Plan, VersionStats};
 use crate::routing::AgentRouting;
-use crate::schedule::{ScheduleInfoPage, ScheduleRequest};
+use crate::schedule::{SchedulePage, ScheduleRequest};
 use crate::secret::{EncryptedSecret, SecretRequest, SecretValue, SecretValues, Secrets};
 use crate::session::{SessionId, SessionPage, SessionView, StatePage};
 use crate::swarm::{Envelope, SwarmDetail, SwarmLeader, SwarmReply, SwarmRequest, SwarmSummary};
 use crate::task::Submission;
-use crate::task_event::{EventsPublished, TaskEvent};
-use crate::task_info::{TaskInfo, TaskInfoPage};
+use crate::task_event::EventsPublished;
 use crate::ticket::{SessionTicket, TicketClaims};
-use crate::view::{MemberView, NodeView, PolicyView, SkippedTasks, Submitted};
+use crate::view::{MemberView, NodeView, PolicyView, SkippedTasks, Submitted, TaskPage, TaskView};
 use crate::worker::WorkerRequest;
 use crate::workflow::{
     GraphSubmitted, GraphTask, JournalPage, JournalWrite, JournalWritten, TaskTree, WorkflowFields,
@@ -84,9 +83,9 @@ impl<T> TypedRequest<T> {
     }
 }
 
-impl TypedRequest<TaskInfoPage> {
+impl TypedRequest<TaskPage> {
     /// Also accepts a page that skipped tasks.
-    pub fn with_skipped(self) -> TypedRequest<(TaskInfoPage, SkippedTasks)> {
+    pub fn with_skipped(self) -> TypedRequest<(TaskPage, SkippedTasks)> {
         let unwrap_reply = |reply| {
             if let Reply::PartialTasks(page, skipped) = reply {
                 Ok((page, skipped))
@@ -138,10 +137,10 @@ table! {
 
     // Tasks, queues and schedules. The flag of a read says whether it may be stale.
     submit(batch: Vec<Submission>) -> Each<Submitted> = Request::Submit(batch), Reply::Submitted(it) => it;
-    task(id: TaskId, read: Consistency) -> (TaskInfo, bool) =
+    task(id: TaskId, read: Consistency) -> (TaskView, bool) =
         Request::Task(id, read), Reply::Task(task, stale) => (*task, stale);
-    tasks(filter: TaskFilter, read: Consistency) -> TaskInfoPage = Request::Tasks(filter, read), Reply::Tasks(it) => it;
-    find_tasks(query: TaskQuery, read: Consistency) -> TaskInfoPage =
+    tasks(filter: TaskFilter, read: Consistency) -> TaskPage = Request::Tasks(filter, read), Reply::Tasks(it) => it;
+    find_tasks(query: TaskQuery, read: Consistency) -> TaskPage =
         Request::Queue(QueueRequest::Tasks(query, read)), Reply::Tasks(it) => it;
     explain(id: TaskId, read: Consistency) -> TaskExplanation =
         Request::Explain(id, read), Reply::Explanation(it) => *it;
@@ -156,9 +155,9 @@ table! {
         Request::Queue(QueueRequest::List(listing, read)), Reply::Queues(it) => it;
     queue(name: ScopedName, read: Consistency) -> QueueInfoPage =
         Request::Queue(QueueRequest::Get(name, read)), Reply::Queues(it) => it;
-    schedules(listing: Listing, read: Consistency) -> ScheduleInfoPage =
+    schedules(listing: Listing, read: Consistency) -> SchedulePage =
         Request::Schedule(ScheduleRequest::List(listing, read)), Reply::Schedules(it) => it;
-    schedule(name: ScopedName, read: Consistency) -> ScheduleInfoPage =
+    schedule(name: ScopedName, read: Consistency) -> SchedulePage =
         Request::Schedule(ScheduleRequest::Get(name, read)), Reply::Schedules(it) => it;
     quotas(namespace: String, read: Consistency) -> QuotaList =
         Request::Quota(QuotaRequest::List(namespace, read)), Reply::Quotas(it) => it;
@@ -186,8 +185,6 @@ table! {
         Request::Session(SessionRequest::TurnState(task, token, query, read)), Reply::SessionState(it) => it;
     publish_events(publication: Publication) -> EventsPublished =
         Request::Session(SessionRequest::Publish(publication)), Reply::EventsPublished(it) => it;
-    task_events(query: EventQuery) -> Vec<TaskEvent> =
-        Request::Session(SessionRequest::Events(query)), Reply::TaskEvents(it) => it;
 
     // Workflows.
     retry_from(task: TaskId, entry: String) -> TasksChanged =
@@ -206,15 +203,17 @@ table! {
         Request::Workflow(WorkflowRequest::SubmitGraph(tasks)), Reply::GraphSubmitted(it) => it;
     cancel_tasks(selector: TaskSelector, grace_ms: u64) -> TasksChanged =
         Request::Workflow(WorkflowRequest::Cancel { selector, grace_ms }), Reply::TasksChanged(it) => it;
+    cancel_and_compensate(selector: TaskSelector) -> TasksChanged =
+        Request::Workflow(WorkflowRequest::CancelAndCompensate(selector)), Reply::TasksChanged(it) => it;
     journal(task: TaskId, after: u64, consistency: Consistency) -> JournalPage =
         Request::Workflow(WorkflowRequest::Journal { task, after, consistency }), Reply::Journal(it) => it;
     tree(task: TaskId, limit: u32, consistency: Consistency) -> TaskTree =
         Request::Workflow(WorkflowRequest::Tree { task, limit, consistency }), Reply::Tree(it) => it;
     workflow_fields(tasks: Vec<TaskId>) -> Vec<WorkflowFields> =
         Request::Workflow(WorkflowRequest::Fields(tasks)), Reply::WorkflowFields(it) => it;
-    root_tasks(query: TaskQuery, read: Consistency) -> TaskInfoPage =
+    root_tasks(query: TaskQuery, read: Consistency) -> TaskPage =
         Request::Workflow(WorkflowRequest::Roots(query, read)), Reply::Tasks(it) => it;
-    search_tasks(search: TaskSearch, read: Consistency) -> TaskInfoPage =
+    search_tasks(search: TaskSearch, read: Consistency) -> TaskPage =
         Request::Workflow(WorkflowRequest::Search(search, read)), Reply::Tasks(it) => it;
 
     // Agents and swarms.

@@ -1,7 +1,7 @@
 //! The requests that a restricted worker node may make, in one exhaustive table: those of a `worker`
 //! token with the same namespaces, and a node's reports about itself and its own agents.
 
-use super::{Request, SessionRequest, StreamId, WorkflowRequest};
+use super::{Request, SessionRequest, StreamId, Topic, WorkflowRequest};
 use crate::access::Role;
 use crate::agent::Promote;
 use crate::council::CouncilRequest;
@@ -119,13 +119,22 @@ impl Check<'_> {
         (submission.nonce.0 == self.member.0).then_some(()).ok_or_else(reason)
     }
 
+    fn topic(&mut self, topic: &Topic) -> Verdict {
+        match topic.stream() {
+            StreamId::Session(id) => self.namespace(id.namespace())?,
+            StreamId::Task(task) => self.look_up([Resource::Task(task)])?,
+        }
+
+        let turn = if let Topic::Events(query) = topic { query.turn } else { None };
+        self.look_up(turn.map(Resource::Task))
+    }
+
     #[rustfmt::skip]
     fn request(&mut self, request: &Request) -> Verdict {
         use Resource::{Agent, Lease, OwnAgent, Task};
         let spec = request.spec();
         match request {
             Request::As(_actor, inner) => self.request(inner),
-            Request::Subscribe(_number, topic) => self.request(&topic.read()),
             Request::Keyed(key, inner) => self.request(inner).and_then(|()| self.key(key)),
             // A node hands the role of its own crashed agent to a standby.
             Request::Promote(Promote::Replace(agent, _), _) => self.look_up([OwnAgent(*agent)]),
@@ -146,7 +155,7 @@ impl Check<'_> {
             | Request::Attest(task, ..) | Request::Fail(task, ..) | Request::ReleaseTask(task, ..)
             | Request::Workflow(WorkflowRequest::Journal { task, .. } | WorkflowRequest::Tree { task, .. })
             | Request::Worker(
-                WorkerRequest::Progress(task, ..) | WorkerRequest::TaskOutput(task, ..) | WorkerRequest::ReadOutput(task, _),
+                WorkerRequest::Progress(task, ..) | WorkerRequest::TaskOutput(task, ..),
             ) => self.look_up([Task(*task)]),
             Request::Workflow(WorkflowRequest::Write(write)) => self.look_up([Task(write.task)]),
             Request::Workflow(WorkflowRequest::Signal(signal)) => self.look_up([Task(signal.task)]),
@@ -172,10 +181,7 @@ impl Check<'_> {
             Request::Session(SessionRequest::SignTicket(claims)) => self.namespace(claims.session.namespace()),
             Request::Session(SessionRequest::TurnState(task, ..)) => self.look_up([Task(*task)]),
             Request::Session(SessionRequest::Publish(publication)) => self.look_up([Task(publication.task)]),
-            Request::Session(SessionRequest::Events(query)) => match &query.stream {
-                StreamId::Session(id) => self.namespace(id.namespace()),
-                StreamId::Task(task) => self.look_up([Task(*task)]),
-            }.and_then(|()| self.look_up(query.turn.map(Task))),
+            Request::Subscribe(_number, topic) => self.topic(topic),
 
             // Queues, schedules and quotas.
             Request::Queue(QueueRequest::List(listing, _)) | Request::Schedule(ScheduleRequest::List(listing, _)) =>
@@ -248,6 +254,7 @@ impl Check<'_> {
             // The work of servers, and requests whose role was refused above.
             Request::Cancel(_) | Request::RetryTasks(_) | Request::RemoveTasks(_)
             | Request::Workflow(WorkflowRequest::Links(..) | WorkflowRequest::RemoveSubtrees(_) | WorkflowRequest::RetryPaused(_))
+            | Request::Workflow(WorkflowRequest::CancelAndCompensate(_))
             | Request::Workflow(WorkflowRequest::Cancel { .. } | WorkflowRequest::RetryFrom(..) | WorkflowRequest::SkipTime(..))
             | Request::Session(SessionRequest::Remove { .. } | SessionRequest::Deliver(..))
             | Request::Queue(QueueRequest::SetPaused(..) | QueueRequest::SetPausedIn(..))
@@ -263,7 +270,7 @@ impl Check<'_> {
             | Request::PolicyStats | Request::FailureStats | Request::ChangeRegistry(_)
             | Request::RecordBackup(_)
             | Request::ChangeAccess(_) | Request::Access(_) | Request::Membership(_) | Request::Join(..)
-            | Request::Erase(..)
+            | Request::Erase(..) | Request::ChangeBlobRights(..)
             | Request::AdmitMember(..) | Request::Drain(..) | Request::GrowVoters(_) | Request::ReserveChosen(_)
             | Request::Nodes(
                 NodeRequest::Join(..) | NodeRequest::Admit(..) | NodeRequest::SetLabels(..) | NodeRequest::Sync

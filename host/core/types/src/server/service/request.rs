@@ -29,9 +29,11 @@ use crate::rollout::{Plan, RolloutAction, VersionStats};
 use crate::secret::{EncryptedSecret, SecretRequest, SecretValues, Secrets};
 use crate::swarm::{SwarmChange, SwarmReply, SwarmRequest};
 use crate::task::{Payload, Submission};
-use crate::task_info::{LeasedTask, TaskInfo, TaskInfoPage};
-use crate::view::{AgentView, MemberView, NodeView, PolicyView, RoutingHistory, Submitted};
-use crate::worker::{OutputPart, PolledWork, WorkerRequest};
+use crate::view::{
+    AgentView, LeaseGrant, MemberView, NodeView, PolicyView, RoutingHistory, Submitted, TaskPage,
+    TaskView,
+};
+use crate::worker::{Work, WorkerRequest};
 use crate::workflow::{GraphSubmitted, JournalPage, JournalWritten, TaskTree, WorkflowFields};
 
 /// A request to the cluster. Nodes exchange these in CBOR; the HTTP API has its own JSON bodies.
@@ -41,7 +43,7 @@ pub enum Request {
     Submit(Vec<Submission>),
     /// Reads a task.
     Task(TaskId, Consistency),
-    /// Lists tasks.
+    /// Lists tasks. Worker nodes of release 0.1.0 forward a plain listing in this form.
     Tasks(TaskFilter, Consistency),
     /// Replaced by `Explain`, and refused. No release sends it to another node.
     #[serde(rename = "Why")]
@@ -72,6 +74,9 @@ pub enum Request {
         incarnation: Incarnation,
         /// The new capabilities.
         capabilities: CapabilitySet,
+        /// The version of the plugin that has them, if that has changed. Requires feature level 28.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        version: Option<String>,
     },
     /// Records in the audit log that a node did not start an agent from its config file, because no
     /// trusted publisher signed it.
@@ -107,7 +112,7 @@ pub enum Request {
     /// Completes a task.
     Complete(TaskId, Token, Payload),
     /// Ends an attempt of a task whose results are compared, with the signature of the agent's
-    /// node. Requires feature level 9.
+    /// node.
     #[serde(rename = "Vouch")]
     Attest(TaskId, Token, AttemptResult, [Digest; 2]),
     /// Reports a failed attempt. `true` requests a retry.
@@ -139,6 +144,8 @@ pub enum Request {
     ReadBarrier(Vec<GroupId>),
     /// Changes a group's state for a compaction.
     Erase(GroupId, super::Erasure),
+    /// Changes the rights to blobs that a shard records.
+    ChangeBlobRights(GroupId, super::BlobRightsChange),
     /// Installs a component in a slot. The cluster must already store the component as a blob.
     ApplyPolicy {
         /// The slot, e.g. `balancer`.
@@ -299,9 +306,9 @@ pub enum Reply {
     /// To `Submit`: one result per submission, in order.
     Submitted(Vec<Result<Submitted, RequestError>>),
     /// To `Task`; the flag marks a stale read.
-    Task(Box<TaskInfo>, bool),
+    Task(Box<TaskView>, bool),
     /// To `Tasks`.
-    Tasks(TaskInfoPage),
+    Tasks(TaskPage),
     /// To `RoutingHistory`.
     #[serde(rename = "Why")]
     RoutingHistory(RoutingHistory),
@@ -312,9 +319,9 @@ pub enum Reply {
     /// To `Agents`.
     Agents(Vec<AgentView>),
     /// To `Take`; empty if the wait timed out.
-    Leases(Vec<LeasedTask>),
+    Leases(Vec<LeaseGrant>),
     /// To `Take`, instead of `Leases`, if the worker takes calls.
-    Work(PolledWork),
+    Work(Work),
     /// To a worker's results or replies: one answer for each, in order.
     Reported(Vec<Result<(), RequestError>>),
     /// To `Renew` and `KeepAlive`: the lease's TTL from now, milliseconds.
@@ -387,9 +394,7 @@ pub enum Reply {
     /// To a read of queues.
     Queues(crate::queue::QueueInfoPage),
     /// To a read of schedules.
-    Schedules(crate::schedule::ScheduleInfoPage),
-    /// To a read of a task's output: the attempt and its next part, unless the wait timed out.
-    Output(Option<(u32, OutputPart)>),
+    Schedules(crate::schedule::SchedulePage),
     /// To `SecretRequest::Encrypt`.
     EncryptedSecret(EncryptedSecret),
     /// To `SecretRequest::List`.
@@ -412,9 +417,9 @@ pub enum Reply {
     Namespaces(crate::namespace::NamespacePage),
     /// To `SlotPolicies`.
     SlotPolicies(Box<crate::policy_slot::SlotPolicies>),
-    /// Instead of `Tasks`, if the page skipped any. Needs feature level 26.
-    PartialTasks(TaskInfoPage, crate::view::SkippedTasks),
-    /// Instead of `Tree`, if the tree skipped any tasks. Needs feature level 26.
+    /// Instead of `Tasks`, if the page skipped any.
+    PartialTasks(TaskPage, crate::view::SkippedTasks),
+    /// Instead of `Tree`, if the tree skipped any tasks.
     PartialTree(TaskTree, crate::view::SkippedTasks),
     /// To `WorkflowRequest::Links`.
     Links(super::LinkPage),
@@ -436,8 +441,6 @@ pub enum Reply {
     SessionTicket(crate::ticket::SessionTicket),
     /// To `SessionRequest::Publish`.
     EventsPublished(crate::task_event::EventsPublished),
-    /// To `SessionRequest::Events`; empty if there are none yet.
-    TaskEvents(Vec<crate::task_event::TaskEvent>),
     /// To every other request: success.
     Done,
 }

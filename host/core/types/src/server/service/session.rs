@@ -10,7 +10,7 @@ use crate::task::Submission;
 use crate::task_event::{EventDrop, NewEvent};
 use crate::ticket::TicketClaims;
 
-/// A request about sessions or events. All require feature level 26, unless they say otherwise.
+/// A request about sessions or events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionRequest {
     /// Lists sessions, optionally only those of one capability.
@@ -32,13 +32,11 @@ pub enum SessionRequest {
     },
     /// Hands events to the shard's leader, for the readers that follow the task.
     Publish(Publication),
-    /// Reads a page of events at the shard's leader.
-    Events(EventQuery),
     /// Hands the start of a shard's outbox to this shard. The sending shard's leader sends this.
     Deliver(GroupId, Delivery),
-    /// Like `List`, for the sessions whose name contains this text. Requires feature level 27.
+    /// Like `List`, for the sessions whose name contains this text.
     Search(Listing, Option<String>, String, Consistency),
-    /// Stops a turn, unless it has ended. Requires feature level 27.
+    /// Stops a turn, unless it has ended.
     Stop {
         /// The session.
         session: SessionId,
@@ -49,16 +47,18 @@ pub enum SessionRequest {
     },
     /// Like `Get`, but never reads a disk, so it may lack turns that have ended.
     Current(SessionId, Consistency),
-    /// Has any server sign a ticket. Requires feature level 27.
+    /// Has any server sign a ticket.
     SignTicket(Box<TicketClaims>),
 }
 
 /// The stored values that a read of the state returns. [`super::StateReader`] puts lists together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StateQuery {
-    /// The value of this key, if it has one, and the latest segments of a list.
+    /// The value of this key, if it has one, and the latest segments of a list. A list's head is left
+    /// to the last page if it is on disk.
     Key(String),
-    /// A page of the values after this key. The first page follows the empty key.
+    /// A page of the values after this key. The first page follows the empty key. A page that follows
+    /// a segment has only that list, and the last such page has the head too.
     After(String),
 }
 

@@ -2,12 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{EventQuery, Request, SessionRequest, StreamId};
+use super::{EventQuery, StreamId};
 use crate::id::TaskId;
-use crate::query::Consistency;
 use crate::session::{QueuedTurn, SessionId};
 use crate::task_event::{TaskEvent, TaskEventKind};
-use crate::worker::{OutputPart, OutputPosition, WorkerRequest};
+use crate::worker::{OutputPart, OutputPosition};
 
 /// The bytes of a subscription that may be on their way to its reader. With its last page, this is
 /// all the memory that a reader costs once it has stopped reading.
@@ -60,19 +59,6 @@ impl Topic {
             Self::Output(task, _position) => StreamId::Task(*task),
             Self::Signal { session, .. } | Self::Queued { session, .. } => {
                 StreamId::Session(session.clone())
-            }
-        }
-    }
-
-    /// The request that reads the topic once. A subscription needs the same permissions.
-    pub fn read(&self) -> Request {
-        match self {
-            Self::Events(query) => Request::Session(SessionRequest::Events(query.clone())),
-            Self::Output(task, position) => {
-                Request::Worker(WorkerRequest::ReadOutput(*task, *position))
-            }
-            Self::Signal { session, .. } | Self::Queued { session, .. } => {
-                Request::Session(SessionRequest::Get(session.clone(), Consistency::Stale))
             }
         }
     }

@@ -46,7 +46,7 @@ pub enum WorkflowRequest {
     Fields(Vec<TaskId>),
     /// Lists the matching tasks that have no parent.
     Roots(TaskQuery, Consistency),
-    /// Lists the matching tasks. Requires feature level 26.
+    /// Lists the matching tasks.
     Search(TaskSearch, Consistency),
     /// Retries a task without this entry of its journal, and without those that began after it.
     RetryFrom(TaskId, String),
@@ -56,8 +56,10 @@ pub enum WorkflowRequest {
     Links(LinkQuery, Consistency),
     /// Removes up to [`LINKS_MAX`] tasks of one shard, unless that would leave a child behind.
     RemoveSubtrees(Vec<TaskId>),
-    /// Retries the paused runs among these tasks. Requires feature level 27.
+    /// Retries the paused runs among these tasks.
     RetryPaused(TaskSelector),
+    /// Cancels tasks, whose handlers get as long as they need to compensate.
+    CancelAndCompensate(TaskSelector),
 }
 
 /// The most tasks in a [`LinkPage`] or a removal, which is the size of a filter's page.

@@ -1,29 +1,32 @@
-//! A task as nodes hold, store and exchange it.
+//! A task as its submitter describes it, and its two encodings.
 //!
-//! No client sees this type, so it can gain fields. A new field is omitted from the encoding while
-//! it has its default, and may be set only from the feature level that adds it. The API converts
-//! from `TaskInput` and to its own bodies; the type has no JSON schema, so no route can return it.
+//! Logs and snapshots have the fairness key among the labels, and their digests cover it there. CBOR
+//! therefore encodes the key as that label. A new field is omitted while it has its default, and may
+//! be set only from the feature level that adds it.
 //!
-//! Released logs and snapshots have the fairness key among the labels, and their digests cover it
-//! there. It is therefore encoded as that label.
+//! JSON has the fairness key and the session's name twice: as a field, and as a label.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{
-    LABEL_FAIRNESS_KEY, LABEL_SESSION, Payload, Retry, SessionTarget, TaskSpec, Timeouts, is_zero,
+    LABEL_FAIRNESS_KEY, LABEL_SESSION, NAMESPACE_DEFAULT, Payload, RETENTION_MS_DEFAULT, Retry,
+    SessionTarget, Timeouts, is_zero,
 };
 use crate::agent::Requirements;
+use crate::base::tolerant::Record;
 use crate::error::RequestError;
 use crate::id::TraceId;
 use crate::time::Time;
 
-/// Everything that a submitter has said about a task.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A task as its submitter described it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(remote = "Self", default, deny_unknown_fields)]
-pub struct TaskDefinition {
+#[schemars(!remote)]
+pub struct TaskSpec {
     /// The task's namespace, which also scopes its idempotency key.
     pub namespace: String,
     /// The queue that the task waits in.
@@ -50,15 +53,16 @@ pub struct TaskDefinition {
     /// the key with a different spec is a conflict.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idempotency_key: Option<String>,
-    /// Free-form labels, without the one that stands for `fairness_key`.
+    /// Free-form labels. In JSON, they also show `fairness_key` and `session`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     /// The key by which the task shares slots with the others of its priority. Never empty.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub fairness_key: Option<String>,
     /// The task's trace id.
     pub trace: TraceId,
-    /// Time for which the record of a finished task is retained, milliseconds.
+    /// Time for which the record of a finished task is retained, milliseconds. With the default,
+    /// a dead letter stays until it is retried or removed.
     pub retention_ms: u64,
     /// Whether every agent produces the same result, byte for byte.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -67,18 +71,19 @@ pub struct TaskDefinition {
     /// different nodes, out of at most 2N+1. With 0, the first result is accepted.
     #[serde(skip_serializing_if = "is_zero")]
     pub liars_max: u8,
-    /// The session of which the task is a turn. Requires feature level 26.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// The session of which the task is a turn.
+    #[serde(skip_serializing_if = "Option::is_none", with = "session_field")]
+    #[schemars(with = "Option<String>")]
     pub session: Option<Box<SessionTarget>>,
 }
 
-impl TaskDefinition {
+impl TaskSpec {
     /// The conditions that the task's agent must meet.
     pub fn requirements(&self) -> Requirements {
         Requirements::new(&self.namespace, &self.capabilities)
     }
 
-    /// Whether the task uses result comparison, which binaries below feature level 9 cannot decode.
+    /// Whether the task uses result comparison.
     pub const fn is_compared(&self) -> bool {
         self.deterministic || self.liars_max > 0
     }
@@ -90,7 +95,16 @@ impl TaskDefinition {
         key.or(session.map(|it| &it.name)).or_else(|| self.labels.get(name)).map(String::as_str)
     }
 
-    /// The labels as they are encoded.
+    /// All labels, as filters and programs see them.
+    pub fn visible_labels(&self) -> BTreeMap<String, String> {
+        let mut labels = self.all_labels().into_owned();
+        if let Some(session) = &self.session {
+            labels.insert(LABEL_SESSION.to_owned(), session.name.clone());
+        }
+        labels
+    }
+
+    /// The labels as they are stored.
     pub fn all_labels(&self) -> Cow<'_, BTreeMap<String, String>> {
         let mut labels = Cow::Borrowed(&self.labels);
         if let Some(key) = &self.fairness_key {
@@ -124,7 +138,12 @@ impl TaskDefinition {
         )))
     }
 
-    /// Sets the fairness key.
+    /// The key by which this task shares slots with the others of its priority.
+    pub fn fairness_key(&self) -> Option<&str> {
+        self.label(LABEL_FAIRNESS_KEY).filter(|key| !key.is_empty())
+    }
+
+    /// Sets the fairness key, such as a tenant's name.
     #[must_use]
     pub fn with_fairness_key(mut self, key: impl Into<String>) -> Self {
         let mut labels = std::mem::take(&mut self.labels);
@@ -133,142 +152,120 @@ impl TaskDefinition {
     }
 }
 
-impl Default for TaskDefinition {
+impl Default for TaskSpec {
     fn default() -> Self {
-        TaskSpec::default().into()
-    }
-}
-
-impl Serialize for TaskDefinition {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self.all_labels() {
-            Cow::Borrowed(_) => Self::serialize(self, serializer),
-            Cow::Owned(labels) => Self::serialize(&Self { labels, ..self.clone() }, serializer),
+        Self {
+            namespace: NAMESPACE_DEFAULT.to_owned(),
+            queue: "default".to_owned(),
+            capabilities: Vec::new(),
+            content_type: "application/octet-stream".to_owned(),
+            input: Payload::default(),
+            priority: 5,
+            not_before: None,
+            deadline: None,
+            timeouts: Timeouts::default(),
+            retry: Retry::default(),
+            idempotency_key: None,
+            labels: BTreeMap::new(),
+            fairness_key: None,
+            trace: TraceId::default(),
+            retention_ms: RETENTION_MS_DEFAULT,
+            deterministic: false,
+            liars_max: 0,
+            session: None,
         }
     }
 }
 
-impl<'de> Deserialize<'de> for TaskDefinition {
+impl Serialize for TaskSpec {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if serializer.is_human_readable() && (self.fairness_key.is_some() || self.session.is_some())
+        {
+            let labels = self.visible_labels();
+            return Self::serialize(&Self { labels, ..self.clone() }, serializer);
+        }
+
+        match self.all_labels() {
+            Cow::Borrowed(_) => Self::serialize(self, serializer),
+            Cow::Owned(labels) => {
+                Self::serialize(&Self { labels, fairness_key: None, ..self.clone() }, serializer)
+            }
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for TaskSpec {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let mut task = Self::deserialize(deserializer)?;
-        let labels = std::mem::take(&mut task.labels);
+        let is_json = deserializer.is_human_readable();
+        let mut task = Self::deserialize(Record(deserializer))?;
+
+        let mut labels = std::mem::take(&mut task.labels);
+        if let Some(key) = task.fairness_key.take() {
+            labels.insert(LABEL_FAIRNESS_KEY.to_owned(), key);
+        }
+        if is_json && task.session.is_some() {
+            labels.remove(LABEL_SESSION);
+        }
         Ok(task.with_all_labels(labels))
     }
 }
 
-impl From<TaskSpec> for TaskDefinition {
-    fn from(spec: TaskSpec) -> Self {
-        let TaskSpec {
-            namespace,
-            queue,
-            capabilities,
-            content_type,
-            input,
-            priority,
-            not_before,
-            deadline,
-            timeouts,
-            retry,
-            idempotency_key,
-            labels,
-            trace,
-            retention_ms,
-            deterministic,
-            liars_max,
-        } = spec;
+/// JSON has only the name of a turn's session.
+mod session_field {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-        let task = Self {
-            namespace,
-            queue,
-            capabilities,
-            content_type,
-            input,
-            priority,
-            not_before,
-            deadline,
-            timeouts,
-            retry,
-            idempotency_key,
-            labels: BTreeMap::new(),
-            fairness_key: None,
-            trace,
-            retention_ms,
-            deterministic,
-            liars_max,
-            session: None,
-        };
-        task.with_all_labels(labels)
-    }
-}
+    use super::SessionTarget;
 
-/// Keeps what released programs can see.
-impl From<TaskDefinition> for TaskSpec {
-    fn from(task: TaskDefinition) -> Self {
-        let TaskDefinition {
-            namespace,
-            queue,
-            capabilities,
-            content_type,
-            input,
-            priority,
-            not_before,
-            deadline,
-            timeouts,
-            retry,
-            idempotency_key,
-            mut labels,
-            fairness_key,
-            trace,
-            retention_ms,
-            deterministic,
-            liars_max,
-            session,
-        } = task;
-        labels.extend(session.map(|session| (LABEL_SESSION.to_owned(), session.name)));
-        labels.extend(fairness_key.map(|key| (LABEL_FAIRNESS_KEY.to_owned(), key)));
+    type Session = Option<Box<SessionTarget>>;
 
-        Self {
-            namespace,
-            queue,
-            capabilities,
-            content_type,
-            input,
-            priority,
-            not_before,
-            deadline,
-            timeouts,
-            retry,
-            idempotency_key,
-            labels,
-            trace,
-            retention_ms,
-            deterministic,
-            liars_max,
+    pub(super) fn serialize<S: Serializer>(session: &Session, to: S) -> Result<S::Ok, S::Error> {
+        match session {
+            Some(session) if to.is_human_readable() => session.name.serialize(to),
+            Some(_) | None => session.serialize(to),
         }
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Session, D::Error> {
+        if !from.is_human_readable() {
+            return Session::deserialize(from);
+        }
+        let name = Option::<String>::deserialize(from)?;
+        Ok(name.map(|name| Box::new(SessionTarget { name, ..SessionTarget::default() })))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::cbor;
 
     #[test]
-    fn fairness_key_is_a_field_with_the_released_encoding() {
+    fn fairness_key_is_stored_as_a_label() {
         for (label, key) in [("tenant", Some("tenant")), ("", None)] {
             let labels = [("a", "1"), (LABEL_FAIRNESS_KEY, label), ("z", "2")];
             let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-            let released = TaskSpec { labels, ..TaskSpec::default() };
-            let encoded = cbor::encode(&released);
+            let encoded = cbor::encode(&TaskSpec { labels, ..TaskSpec::default() });
 
-            let task: TaskDefinition = cbor::decode(&encoded, 4096).expect("decoded");
+            let task: TaskSpec = cbor::decode(&encoded, 4096).expect("decoded");
 
             assert_eq!(task.fairness_key.as_deref(), key);
             assert_eq!(task.labels.contains_key(LABEL_FAIRNESS_KEY), key.is_none());
             assert_eq!(task.label(LABEL_FAIRNESS_KEY), Some(label));
             assert_eq!(cbor::encode(&task), encoded);
-            assert_eq!(task, released.clone().into());
-            assert_eq!(TaskSpec::from(task), released);
         }
+    }
+
+    #[test]
+    fn json_has_the_fairness_key_and_the_session_as_fields_and_labels() {
+        let task = TaskSpec::default().with_fairness_key("tenant").in_session("ada");
+
+        let json = json!(task);
+
+        assert_eq!(json["fairness_key"], "tenant");
+        assert_eq!(json["session"], "ada");
+        assert_eq!(json["labels"], json!({ LABEL_FAIRNESS_KEY: "tenant", LABEL_SESSION: "ada" }));
+        assert_eq!(serde_json::from_value::<TaskSpec>(json).expect("decoded"), task);
     }
 }
