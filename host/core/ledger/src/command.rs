@@ -5,6 +5,8 @@ mod actor;
 mod deployment;
 mod entry;
 mod levels;
+mod macros;
+mod rules;
 mod schedule;
 mod shard;
 mod table;
@@ -16,10 +18,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use quorate_types::access::AccessChange;
-use quorate_types::feature_level::{
-    FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_CAPS, FEATURE_LEVEL_CLOCK, FEATURE_LEVEL_CLOCK_CORRECTION,
-    FEATURE_LEVEL_COMPACTION, FEATURE_LEVEL_SESSION_PACKS,
-};
 use quorate_types::idempotency::Idempotency;
 use quorate_types::plugin::PluginOrigin;
 use quorate_types::policy_rules::PolicyRules;
@@ -32,12 +30,19 @@ use quorate_types::{
     AgentId, CapabilitySet, Digest, GroupId, Incarnation, NodeId, PolicyEpoch, Time,
 };
 
+use crate::feature_level::{
+    FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_CAPS, FEATURE_LEVEL_CLOCK, FEATURE_LEVEL_CLOCK_CORRECTION,
+    FEATURE_LEVEL_COMPACTION,
+};
+
 pub use self::actor::Actor;
 pub use self::deployment::{DeploymentCommand, NewDeployment, Placement, UnusedVersions};
+pub(crate) use self::rules::{CancelKind, Eviction, GraphKeys, Notes, OnFull, Space, WriteRules};
 pub use self::schedule::{ScheduleCommand, ScheduleStep};
 pub(crate) use self::shard::Revocation;
 pub use self::shard::{
-    AdoptedStatus, AgentAdoption, Assignment, LostAttempt, PolicyAdoption, Resumption,
+    AdoptedStatus, AgentAdoption, Assignment, AttachmentChange, LostAttempt, PolicyAdoption,
+    Resumption, Retry, Unarchived,
 };
 pub use self::table::{CommandKind, ShardCommand, SystemCommand};
 pub(crate) use self::table::{ShardOperation, SystemOperation};
@@ -52,6 +57,7 @@ pub const SLOT_FAILURE: &str = "failure";
 
 /// A command for one of the two state machines.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "a command is moved once, and then encoded")]
 pub enum Command {
     /// A command for the system state machine.
     System(SystemCommand),
@@ -75,8 +81,9 @@ pub enum Command {
     ChangeCaps(Box<QuotaChange>, u16),
     /// Removes copies of deleted data, in any group.
     Erase(Erasure),
-    /// Like `SetClock`, but also recognises a clock that returns from a jump in several steps.
-    CorrectClock(Time),
+    /// Superseded by `SetClock`, so only stored logs hold it. Does not recognise a clock that returns
+    /// from a jump in several steps.
+    SetClockV1(Time),
 }
 
 impl Command {
@@ -94,8 +101,8 @@ impl Command {
                 | Self::ClaimKey(_)
                 | Self::RecordKey(..)
                 | Self::Batch(_)
+                | Self::SetClockV1(_)
                 | Self::SetClock(_)
-                | Self::CorrectClock(_)
                 | Self::Erase(_)
                 | Self::ChangeCaps(..),
             ) => self,
@@ -114,8 +121,8 @@ impl Command {
             | Self::RecordKey(..)
             | Self::As(..)
             | Self::Batch(_)
+            | Self::SetClockV1(_)
             | Self::SetClock(_)
-            | Self::CorrectClock(_)
             | Self::Erase(_)
             | Self::ChangeCaps(..) => self,
         }
@@ -126,14 +133,16 @@ impl Command {
         match self {
             Self::System(command) => command.level(),
             Self::Shard(command) => command.level(),
-            Self::Keyed(key, inner) => inner.level().max(key.level()),
-            Self::ClaimKey(key) | Self::RecordKey(key, _) => key.level(),
-            Self::ChangeCaps(change, _shards) => change.level().max(FEATURE_LEVEL_CAPS),
+            Self::Keyed(key, inner) => inner.level().max(levels::key_level(key)),
+            Self::ClaimKey(key) | Self::RecordKey(key, _) => levels::key_level(key),
+            Self::ChangeCaps(change, _shards) => {
+                levels::quota_level(change).max(FEATURE_LEVEL_CAPS)
+            }
             Self::As(actor, inner) => inner.level().max(actor.level()),
             Self::Batch(all) => all.iter().map(Self::level).fold(FEATURE_LEVEL_BATCHES, u32::max),
-            Self::SetClock(_) => FEATURE_LEVEL_CLOCK,
-            Self::CorrectClock(_) => FEATURE_LEVEL_CLOCK_CORRECTION,
-            Self::Erase(Erasure::SessionPack(_)) => FEATURE_LEVEL_SESSION_PACKS,
+            Self::SetClockV1(_) => FEATURE_LEVEL_CLOCK,
+            Self::SetClock(_) => FEATURE_LEVEL_CLOCK_CORRECTION,
+            Self::Erase(Erasure::SessionPack(pack)) => levels::session_pack_level(pack),
             Self::Erase(_) => FEATURE_LEVEL_COMPACTION,
         }
     }
@@ -178,8 +187,8 @@ impl Batching {
             | Command::ClaimKey(_)
             | Command::RecordKey(..)
             | Command::Batch(_)
+            | Command::SetClockV1(_)
             | Command::SetClock(_)
-            | Command::CorrectClock(_)
             | Command::Erase(_)
             | Command::ChangeCaps(..) => Self::Bypass,
         }
@@ -302,6 +311,9 @@ pub struct SetCapabilities {
     pub incarnation: Incarnation,
     /// The complete new set.
     pub capabilities: CapabilitySet,
+    /// The version of the plugin that has them, if that has changed. Requires feature level 28.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
 }
 
 /// A policy to activate in a slot.
@@ -376,6 +388,20 @@ pub struct Revert {
     /// Whether measurements triggered the rollback, rather than an operator.
     #[serde(rename = "measured")]
     pub automatic: bool,
+}
+
+/// The facts about a stored policy version that only its component has.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Review {
+    /// The slot.
+    pub slot: String,
+    /// The version's epoch.
+    pub epoch: PolicyEpoch,
+    /// The publisher from whom the cluster has accepted the component.
+    pub publisher: Option<quorate_types::plugin::PublisherKey>,
+    /// Whether the version reads the attributes, headers or labels of requests.
+    pub reads_request: bool,
 }
 
 /// A secret's value under a new key.

@@ -3,7 +3,6 @@
 
 use bytes::Bytes;
 
-use quorate_types::feature_level::{FEATURE_LEVEL_CLOCK_CORRECTION, FEATURE_LEVEL_SUPPORTED};
 use quorate_types::idempotency::Idempotency;
 use quorate_types::plugin::RegistryChange;
 use quorate_types::quota::StoredAmounts;
@@ -14,6 +13,9 @@ use quorate_types::{
 
 use crate::clock::{ApplyAt, CivilClock, ClockOffset};
 use crate::command::{Command, DeploymentCommand, SystemCommand};
+use crate::feature_level::{
+    FEATURE_LEVEL_CLOCK, FEATURE_LEVEL_CLOCK_CORRECTION, FEATURE_LEVEL_MIN, FEATURE_LEVEL_SUPPORTED,
+};
 use crate::limits::Limits;
 use crate::outcome::{Applied, ApplyError, Events, Outcome, StepResult};
 use crate::recent::{RecentCommands, encode_for_workers};
@@ -114,8 +116,8 @@ impl Ledger {
             Command::Keyed(_, inner) | Command::As(_, inner) => return self.check_role(inner),
             Command::ClaimKey(_)
             | Command::RecordKey(..)
+            | Command::SetClockV1(_)
             | Command::SetClock(_)
-            | Command::CorrectClock(_)
             | Command::Erase(_)
             | Command::ChangeCaps(..) => return Ok(()),
         };
@@ -151,11 +153,11 @@ impl Ledger {
                 self.system.name_actor(at, actor);
                 outcome
             }
-            Command::SetClock(civil) => {
+            Command::SetClockV1(civil) => {
                 self.shard.set_clock(at, civil, CivilClock::set);
                 Ok(Outcome::Done)
             }
-            Command::CorrectClock(civil) => {
+            Command::SetClock(civil) => {
                 let at = ApplyAt { marks_delays: true, ..at };
                 self.shard.set_clock(at, civil, CivilClock::correct);
                 Ok(Outcome::Done)
@@ -245,6 +247,16 @@ impl Ledger {
     /// The agreed feature level. Commands up to this level may be proposed.
     pub const fn feature_level(&self) -> u32 {
         self.system.feature_level()
+    }
+
+    /// Whether the level is below the lowest at which a node serves.
+    pub const fn needs_initial_raise(&self) -> bool {
+        self.feature_level() < FEATURE_LEVEL_MIN
+    }
+
+    /// Whether the level lets a leader set civil time back.
+    pub const fn can_set_time_back(&self) -> bool {
+        self.feature_level() >= FEATURE_LEVEL_CLOCK
     }
 
     /// The highest feature level that this binary supports.
@@ -358,7 +370,7 @@ impl Ledger {
     fn is_mirrored(&self, command: &Command) -> bool {
         match command {
             Command::System(_) => true,
-            Command::SetClock(_) | Command::CorrectClock(_) => self.group() == GroupId::SYSTEM,
+            Command::SetClockV1(_) | Command::SetClock(_) => self.group() == GroupId::SYSTEM,
             Command::Keyed(_, inner) | Command::As(_, inner) => self.is_mirrored(inner),
             Command::Shard(_)
             | Command::Batch(_)
@@ -398,7 +410,7 @@ impl Ledger {
 #[expect(clippy::wildcard_enum_match_arm, reason = "a missed upload is only kept for longer")]
 fn plugin_blobs(command: &SystemCommand) -> Vec<Digest> {
     match command {
-        SystemCommand::ActivatePolicy(activate) => vec![activate.digest],
+        SystemCommand::ActivatePolicyV1(activate) => vec![activate.digest],
         SystemCommand::OfferPolicy(offer) => vec![offer.activate.digest],
         SystemCommand::ChangeRegistry(RegistryChange::Add(release)) => vec![release.digest],
         SystemCommand::Deployment(DeploymentCommand::Deploy(new)) => {

@@ -27,6 +27,7 @@ mod blob_uses;
 mod caps;
 mod clock;
 mod command;
+mod feature_level;
 mod feeds;
 mod generation_reset;
 mod kv;
@@ -49,16 +50,19 @@ mod views;
 #[cfg(test)]
 mod tests;
 
+pub use self::feature_level::FEATURE_LEVEL_MIN;
 pub use adoptions::Adoptions;
 pub use agent_set::AgentSet;
 pub use blob_uses::{BlobUse, UseKind};
 pub use clock::{CLOCK_STEP_MIN, ClockOffset};
+pub use command::AttachmentChange;
 pub use command::{
     Activate, Actor, AdoptedStatus, Advance, AgentAdoption, AgentMove, Assignment, AuditNote,
     Batching, ClusterCommand, ClusterMember, Command, CommandKind, DeploymentCommand, LostAttempt,
     NewDeployment, NodeDown, NodeUp, Offer, Placement, PolicyAdoption, Reencrypted, Reservation,
-    Resumption, RetireAgent, Revert, SLOT_BALANCER, SLOT_FAILURE, ScheduleCommand, ScheduleStep,
-    SetCapabilities, ShardCommand, SystemCommand, TaskBatch, UnusedVersions,
+    Resumption, RetireAgent, Retry, Revert, Review, SLOT_BALANCER, SLOT_FAILURE, ScheduleCommand,
+    ScheduleStep, SetCapabilities, ShardCommand, SystemCommand, TaskBatch, Unarchived,
+    UnusedVersions,
 };
 pub use feeds::{AgentChange, AgentFeed, LeaseFeed};
 pub use generation_reset::GenerationReset;
@@ -71,13 +75,13 @@ pub use mentions::mentions;
 pub use mirror::TaskRecord;
 pub use outcome::{Applied, ApplyError, AssignError, Outcome, RestoreError};
 pub use query::{AttemptInfo, AttemptTiming, Backlog, LiveEvents, ReadyTask, TaskRouting};
-pub use query::{PlacementInputs, pack_mentions};
-pub use quorate_types::feature_level::*;
+pub use query::{EventPage, EventPart, LoadedEvents, PlacementInputs, pack_mentions};
+pub use quorate_types::feature_level::FEATURE_LEVEL_SUPPORTED;
 pub use shard::fairness::{Claims, Turn};
 pub use shard::journals::large_values::{large_step_value, large_values_refusal};
 pub use shard::packs::{Drafts, ListedPack, PackDraft, PackError};
 pub use shard::schedules::{Schedule, check_schedule};
-pub use shard::session_packs::{SessionDraft, SessionDrafts};
+pub use shard::session_packs::{MergedPack, MergedParts, SessionDraft, SessionDrafts};
 pub use shard::spec::SharedSpec;
 pub use snapshot::Restorer;
 pub use snapshot_parts::SnapshotParts;
@@ -85,7 +89,7 @@ pub use stores::Store;
 pub use system::agents::Tag;
 pub use system::deployments::{REPLICA_STOPPED, check_deployment};
 pub use system::members::MemberList;
-pub use system::records::{Agent, Deployment, Node, Policy, Replica, Retired, Role};
+pub use system::records::{Agent, Deployment, Node, Policy, Replica, Retired, Role, Standing};
 pub use system::slots::{Rollout, SlotHistory};
 pub use views::{
     ArchiveRead, AttachmentIndex, ColdRead, SessionRead, StoreGauge, TaskRead, Views, WantedPack,

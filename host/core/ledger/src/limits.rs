@@ -6,7 +6,6 @@
 use serde::{Deserialize, Serialize};
 
 use quorate_types::agent::AgentOptions;
-use quorate_types::feature_level::FEATURE_LEVEL_SLOTS;
 use quorate_types::limits::{
     ATTEMPTS_MAX, BLOB_BYTES_MAX, BYZANTINE_MAX, CAPABILITIES_MAX, INLINE_BYTES_MAX, LABELS_MAX,
     REASON_BYTES_MAX, RETENTION_MS_MAX, SLOTS_PER_AGENT_MAX,
@@ -16,8 +15,9 @@ use quorate_types::rollout::{Plan, WHOLE_PPM};
 use quorate_types::session::{SessionId, SessionSettings};
 use quorate_types::text::clipped;
 use quorate_types::workflow::TIMER_MS_MAX;
-use quorate_types::{AgentSpec, Payload, RequestError, TaskDefinition};
+use quorate_types::{AgentSpec, Payload, RequestError, TaskSpec};
 
+use crate::feature_level::FEATURE_LEVEL_SLOTS;
 use crate::set_hash::canonical;
 
 /// The maximum number of slots. Each agent plugin that was ever upgraded uses one. A slot with its
@@ -83,6 +83,10 @@ pub struct TaskLimits {
 impl TaskLimits {
     /// A backlog of a million tasks of 1 KiB, and headroom for those that pass through meanwhile.
     pub const DEFAULT: Self = Self { open_max: 1 << 20, open_bytes_max: 1 << 30 };
+
+    pub(crate) fn map(self, change: fn(u64) -> u64) -> Self {
+        Self { open_max: change(self.open_max), open_bytes_max: change(self.open_bytes_max) }
+    }
 }
 
 canonical!(TaskLimits { open_max, open_bytes_max });
@@ -99,6 +103,9 @@ pub(crate) struct Limits {
     /// Finished tasks. Above this limit, tasks are purged before their retention ends.
     pub(crate) finished_max: usize,
     pub(crate) finished_bytes_max: u64,
+    /// Kept tasks, each of which leaves about 31 bytes in memory once it is archived. Above this
+    /// limit, or with `finished_bytes_max` of them in memory, new submissions are refused.
+    pub(crate) kept_max: u64,
 }
 
 impl Default for Limits {
@@ -109,6 +116,7 @@ impl Default for Limits {
             open_bytes_max: 256 << 20,
             finished_max: 1_000_000,
             finished_bytes_max: 256 << 20,
+            kept_max: 10_000_000,
         }
     }
 }
@@ -135,12 +143,12 @@ pub fn check_plain_name(what: &str, name: &str) -> Result<(), RequestError> {
 ///
 /// # Errors
 /// `Invalid` or `TooLarge`, naming the field.
-pub fn check_task(spec: &TaskDefinition) -> Result<(), RequestError> {
+pub fn check_task(spec: &TaskSpec) -> Result<(), RequestError> {
     spec.refuse_session("a child, or a task of a graph or a schedule,")?;
     check_task_fields(spec)
 }
 
-pub(crate) fn check_task_or_turn(spec: &TaskDefinition) -> Result<(), RequestError> {
+pub(crate) fn check_task_or_turn(spec: &TaskSpec, keeps_events: bool) -> Result<(), RequestError> {
     check_task_fields(spec)?;
     let Some((id, target)) = SessionId::of(spec).zip(spec.session.as_ref()) else { return Ok(()) };
 
@@ -149,18 +157,23 @@ pub(crate) fn check_task_or_turn(spec: &TaskDefinition) -> Result<(), RequestErr
         return invalid("a turn of a session cannot compare results".to_owned());
     }
     id.check()?;
-    check_settings(target.settings)
+    check_settings(target.settings, keeps_events)
 }
 
-pub(crate) fn check_settings(settings: SessionSettings) -> Result<(), RequestError> {
-    if let Some(ms) = settings.events_ms.filter(|ms| *ms < EVENTS_MS_MIN) {
+/// Only a shard that keeps events takes 0 for no retention, because stored logs have refused it.
+pub(crate) fn check_settings(
+    settings: SessionSettings,
+    keeps_events: bool,
+) -> Result<(), RequestError> {
+    let retention_ms = settings.events_ms.filter(|ms| *ms > 0 || !keeps_events);
+    if let Some(ms) = retention_ms.filter(|ms| *ms < EVENTS_MS_MIN) {
         return invalid(format!("events_ms is {ms}; it must be at least {EVENTS_MS_MIN}"));
     }
     check_timer("idle_ms", settings.idle_ms.unwrap_or(0))?;
     check_timer("events_ms", settings.events_ms.unwrap_or(0))
 }
 
-fn check_task_fields(spec: &TaskDefinition) -> Result<(), RequestError> {
+fn check_task_fields(spec: &TaskSpec) -> Result<(), RequestError> {
     name("namespace", &spec.namespace)?;
     name("queue", &spec.queue)?;
     text("content_type", &spec.content_type)?;

@@ -48,13 +48,41 @@ pub fn mentions(bytes: &[u8]) -> impl Iterator<Item = Digest> {
     runs.flat_map(|run| run.windows(DIGITS)).filter_map(parse)
 }
 
-/// Adds a value's mentions to their counts, or removes them.
-pub(crate) fn count_mentions(counts: &mut OrdMap<Digest, u64>, bytes: &[u8], present: bool) {
-    for digest in mentions(bytes) {
-        if present {
-            *counts.entry(digest).or_default() += 1;
-        } else {
-            count_down(counts, &digest);
+/// The mentions in some records. `K` tells the namespace of a record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Mentions<K: Ord + Clone> {
+    counts: OrdMap<Digest, u64>,
+    /// No key has `None`, which only starts a range.
+    by_source: OrdMap<(Digest, Option<K>), u64>,
+}
+
+impl<K: Ord + Clone> Default for Mentions<K> {
+    fn default() -> Self {
+        Self { counts: OrdMap::new(), by_source: OrdMap::new() }
+    }
+}
+
+impl<K: Ord + Clone> Mentions<K> {
+    pub(crate) const fn counts(&self) -> &OrdMap<Digest, u64> {
+        &self.counts
+    }
+
+    pub(crate) fn sources(&self, digest: Digest) -> impl Iterator<Item = &K> {
+        let later = self.by_source.range((digest, None::<K>)..).map(|(key, _count)| key);
+        later.take_while(move |key| key.0 == digest).filter_map(|key| key.1.as_ref())
+    }
+
+    /// Adds a value's mentions, or removes them. Most values have none, and need no `source`.
+    pub(crate) fn count(&mut self, bytes: &[u8], present: bool, source: impl Fn() -> K) {
+        for digest in mentions(bytes) {
+            let key = (digest, Some(source()));
+            if present {
+                *self.counts.entry(digest).or_default() += 1;
+                *self.by_source.entry(key).or_default() += 1;
+            } else {
+                count_down(&mut self.counts, &digest);
+                count_down(&mut self.by_source, &key);
+            }
         }
     }
 }

@@ -23,13 +23,14 @@ pub enum Outcome {
     Done,
     /// The node's incarnation, in response to `NodeUp`.
     NodeUp(Incarnation),
-    /// The agent's id and new incarnation, in response to `RegisterAgent`.
+    /// The agent's id and new incarnation, in response to `Register`.
     Registered(AgentId, Incarnation),
-    /// The policy's epoch and the index that activated it, in response to `ActivatePolicy`.
+    /// The policy's epoch and the index that activated it, in response to an `OfferPolicy` without
+    /// stages.
     Activated(PolicyEpoch, Index),
     /// The new version's epoch, in response to an `OfferPolicy` with stages.
     Offered(PolicyEpoch),
-    /// One result per task, in response to `Submit`.
+    /// One result per task, in response to `SubmitTasks`.
     Submitted(Vec<Result<Submitted, RequestError>>),
     /// One fencing token or error per assignment, in response to `Assign`.
     Assigned(Vec<Result<Token, AssignError>>),

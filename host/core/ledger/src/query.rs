@@ -6,10 +6,12 @@ mod blobs;
 mod cluster;
 mod compaction;
 mod deployments;
+mod disk_space;
 mod events;
 mod kv;
 mod links;
 mod live_events;
+mod loaded_events;
 mod placement;
 mod referrers;
 mod routing;
@@ -17,6 +19,7 @@ pub(crate) mod runs;
 mod secrets;
 mod served;
 mod session_packs;
+mod session_state;
 mod sessions;
 mod swarms;
 mod timing;
@@ -29,13 +32,14 @@ use std::sync::Arc;
 use quorate_types::attestation::{AttemptResult, Attestation};
 use quorate_types::plugin::{AuditEntry, PluginRegistry, Trust};
 use quorate_types::policy_slot::PolicyKind;
-use quorate_types::task_info::{LeasedTask, TaskInfo};
-use quorate_types::view::LeaseView;
+use quorate_types::view::{LeaseGrant, LeaseView, TaskView};
 use quorate_types::{
     AgentId, Incarnation, NodeId, PolicyEpoch, TaskId, TaskState, Time, Timeouts, Token, TraceId,
 };
 
+pub use self::events::EventPage;
 pub use self::live_events::LiveEvents;
+pub use self::loaded_events::{EventPart, LoadedEvents};
 pub use self::placement::PlacementInputs;
 pub use self::routing::TaskRouting;
 pub use self::session_packs::pack_mentions;
@@ -67,7 +71,7 @@ impl Ledger {
     }
 
     /// Looks up a task that is in memory.
-    pub fn task(&self, id: TaskId) -> Option<TaskInfo> {
+    pub fn task(&self, id: TaskId) -> Option<TaskView> {
         self.shard.task(id).map(|task| task.view(self.shard.clock()))
     }
 
@@ -95,8 +99,11 @@ impl Ledger {
     /// Counts a namespace's tasks by state, omitting states with no tasks.
     pub fn counts(&self, namespace: &str) -> BTreeMap<TaskState, u64> {
         let mut counts = BTreeMap::new();
-        for (state, tasks) in
-            self.shard.listing().task_sets(namespace, None).filter(|(_, it)| !it.is_empty())
+        for (state, tasks) in self
+            .shard
+            .listing()
+            .task_sets(namespace, |_state| true)
+            .filter(|(_, it)| !it.is_empty())
         {
             *counts.entry(state).or_default() += tasks.len();
         }
@@ -106,7 +113,7 @@ impl Ledger {
     /// The namespaces that have tasks.
     pub fn namespaces(&self) -> impl Iterator<Item = &str> {
         let in_memory = self.shard.tasks().by_namespace();
-        let archived = self.shard.archive().shares().iter().map(|(namespace, _packs)| namespace);
+        let archived = self.shard.archive().namespaces();
         in_memory.keys().map(Arc::as_ref).chain(archived.filter(|it| !in_memory.contains_key(*it)))
     }
 }
@@ -119,10 +126,10 @@ impl Ledger {
     }
 
     /// A task's lease together with its specification.
-    pub fn grant(&self, task: TaskId) -> Option<LeasedTask> {
+    pub fn grant(&self, task: TaskId) -> Option<LeaseGrant> {
         let task = self.shard.task(task)?;
         let lease = task.lease_view()?;
-        Some(LeasedTask {
+        Some(LeaseGrant {
             lease,
             spec: task.spec.expand(),
             state: self.small_state(task.id),
@@ -231,6 +238,17 @@ impl Ledger {
     /// A slot's rollout history. `None` if no version was ever offered to the slot.
     pub fn slot_history(&self, slot: &str) -> Option<&SlotHistory> {
         self.system.slots().rollouts().get(slot).map(Arc::as_ref)
+    }
+
+    /// The policy versions that were stored below feature level 28, and have had no review.
+    pub fn unreviewed_policies(&self) -> impl Iterator<Item = &Policy> {
+        self.system.slots().unreviewed()
+    }
+
+    /// Whether an automatic rollback of the active version would restore one that fails closed.
+    pub fn rollback_fails_closed(&self, slot: &str) -> bool {
+        let council = &self.system.tables().council;
+        self.system.slots().rollback_fails_closed(slot, council, self.feature_level())
     }
 
     /// The epoch that the shard has adopted for a slot, which assignments must carry.

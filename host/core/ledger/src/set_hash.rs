@@ -23,7 +23,7 @@ use quorate_types::session::SessionId;
 use quorate_types::view::Decision;
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Digest, GroupId, Incarnation, Index, LoadSample, NodeId,
-    Payload, PolicyEpoch, Retry, TaskDefinition, TaskId, Time, Timeouts, Token, TraceId,
+    Payload, PolicyEpoch, Retry, TaskId, TaskSpec, Time, Timeouts, Token, TraceId,
 };
 
 /// The hash of one record as a 256-bit number, least significant limb first.
@@ -316,7 +316,7 @@ impl Canonical for Loss {
     }
 }
 
-impl Canonical for TaskDefinition {
+impl Canonical for TaskSpec {
     fn write(&self, out: &mut HashWriter) {
         let Self {
             namespace,

@@ -9,9 +9,11 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
 use quorate_types::{GroupId, Index, Time};
 
 pub use self::restorer::Restorer;
+use crate::blob_uses::{StoredUses, UseList};
 use crate::clock::CivilClock;
 use crate::kv;
 use crate::ledger::Ledger;
@@ -72,6 +74,12 @@ struct Header {
     stream_records: u64,
     #[serde(default, skip_serializing_if = "is_zero")]
     outbox_records: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    blob_rights: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    attachments: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    blob_uses: u64,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -95,7 +103,8 @@ impl Ledger {
         out.push_bytes(&KIND.to_be_bytes());
         out.push_bytes(&VERSION.to_be_bytes());
         out.push_bytes(&self.digest().0);
-        out.push(&self.snapshot_header());
+        let uses = self.stored_uses();
+        out.push(&self.snapshot_header(uses.is_some()));
 
         out.push_all(system.nodes().records().values());
         out.push_all(system.agents().records().values());
@@ -116,10 +125,24 @@ impl Ledger {
         shard.streams().write_records(&mut out);
         out.push_all(shard.outbox().records());
         out.push_table(shard.archive().packs(), |_number, pack| Arc::clone(pack));
+        out.push_table(shard.blob_rights().records(), |_blob, record| Arc::clone(record));
+        out.push_all(shard.attachments().records());
+        out.push_all(uses);
         out.finish()
     }
 
-    fn snapshot_header(&self) -> Header {
+    /// Absent below feature level 28. A shard learns of that level from `ShardCommand::KeepEvents`.
+    fn stored_uses(&self) -> Option<StoredUses> {
+        if !self.keeps_events() && self.feature_level() < FEATURE_LEVEL_SAFE_RUNS {
+            return None;
+        }
+
+        let now = self.civil_time();
+        let of = |list| self.shard.blob_uses(list).stored(now).map(move |used| (list, used));
+        StoredUses::new(UseList::ALL.into_iter().flat_map(of).collect())
+    }
+
+    fn snapshot_header(&self, has_uses: bool) -> Header {
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         Header {
             group: self.group(),
@@ -147,6 +170,9 @@ impl Ledger {
             session_records: count(self.shard.sessions().record_count()),
             stream_records: count(self.shard.streams().record_count()),
             outbox_records: count(self.shard.outbox().records().count()),
+            blob_rights: count(self.shard.blob_rights().records().len()),
+            attachments: count(self.shard.attachments().records().len()),
+            blob_uses: u64::from(has_uses),
         }
     }
 
@@ -164,7 +190,7 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use quorate_types::limits::INLINE_BYTES_MAX;
-    use quorate_types::{Faults, Payload, Submission, TaskDefinition};
+    use quorate_types::{Faults, Payload, Submission, TaskSpec};
 
     use super::*;
     use crate::{Command, ShardCommand};
@@ -172,10 +198,10 @@ mod tests {
     #[test]
     fn parts_are_bounded_and_add_up_to_the_snapshot() {
         let input = Payload::Inline(vec![7; INLINE_BYTES_MAX].into());
-        let spec = TaskDefinition { input, ..TaskDefinition::default() };
+        let spec = TaskSpec { input, ..TaskSpec::default() };
         for (tasks, expected) in [(0, 1), (1, 1), (100, 4)] {
             let batch = (0..tasks).map(|nth| Submission::new(spec.clone(), (1, 1, nth)));
-            let entry = Command::from(ShardCommand::Submit(batch.collect())).encode(Time(1));
+            let entry = Command::from(ShardCommand::submit(batch.collect())).encode(Time(1));
             let mut ledger = Ledger::new(&Faults::none());
             ledger.apply(Index(1), &entry).expect("a valid entry");
             let (whole, parts) = (ledger.snapshot(), ledger.snapshot_parts());

@@ -39,19 +39,23 @@ stores! {
     OpenTaskBytes = "open_task_bytes", "the memory for inputs and journals of unfinished tasks",
         "add workers, run `quorate task cancel`, or raise `cluster.open_tasks_mib`";
     FinishedTasks = "finished_tasks", "the table of finished tasks",
-        "run `quorate task rm --state dead-letter`, or free disk space for the archive";
+        "run `quorate task rm --state cancelled`, or free disk space for the archive";
     FinishedTaskBytes = "finished_task_bytes", "the memory for finished tasks",
-        "run `quorate task rm --state dead-letter`, or free disk space for the archive";
+        "run `quorate task rm --state cancelled`, or free disk space for the archive";
     FinishedJournalBytes = "finished_journal_bytes", "the memory for journals of finished tasks",
+        "run `quorate task rm --state cancelled`, or free disk space for the archive";
+    DeadLetters = "dead_letters", "the table of dead letters",
+        "run `quorate task retry --state dead-letter` or `quorate task rm --state dead-letter`";
+    DeadLetterBytes = "dead_letter_bytes", "the memory for dead letters",
         "run `quorate task rm --state dead-letter`, or free disk space for the archive";
     ArchivedTasks = "archived_tasks", "the archive",
         "run `quorate task rm --state completed`, or raise `cluster.archived_tasks_max`";
     SessionBytes = "session_bytes", "the memory for sessions",
         "run `quorate session rm`, give sessions an idle expiry, or free disk space";
     SessionEventBytes = "session_event_bytes", "the memory for events of sessions",
-        "run `quorate session rm` or `quorate task rm --state dead-letter`, or free disk space";
+        "free disk space, or run `quorate session rm` or `quorate session set --event-retention`";
     SessionStreamBytes = "session_stream_bytes", "the longest stream of a session",
-        "set a shorter `event_retention`, or keep what must last in the session's state";
+        "run `quorate cluster feature-level raise`, after which sessions keep all events";
     EventBytes = "event_bytes", "the memory for events",
         "run `quorate task rm` for finished tasks, or submit tasks with a shorter `--retention`";
     Outbox = "outbox_messages", "the outbox for another shard",
@@ -66,6 +70,8 @@ stores! {
         "stop the holders that `quorate lock ls` shows";
     IdempotencyKeys = "idempotency_keys", "the table of idempotency keys",
         "send fewer writes with a key, or limit a namespace with `quorate quota set`";
+    BarredBlobs = "barred_blobs", "the list of blobs that a namespace has named without access",
+        "remove the values that mention blobs of other namespaces";
     Tokens = "tokens", "the list of API tokens", "run `quorate token revoke`";
     Secrets = "secrets", "the list of secrets", "run `quorate secret rm`";
     Deployments = "deployments", "the list of deployments", "run `quorate agent undeploy`";

@@ -13,6 +13,7 @@ mod histories;
 mod idempotency;
 mod levels;
 mod limits;
+mod old_logs;
 mod oracle;
 mod shard;
 mod system;

@@ -4,6 +4,7 @@
 mod agents;
 mod archive;
 mod attachments;
+mod blob_access;
 mod cold;
 mod explain;
 mod kept_versions;
@@ -13,6 +14,7 @@ mod search;
 mod setup;
 mod stores;
 mod stuck;
+mod transcripts;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,8 +24,7 @@ use quorate_types::attestation::{AttemptResult, Attestation};
 use quorate_types::kv::{KvRead, KvReadResult};
 use quorate_types::policy_slot::PolicyKind;
 use quorate_types::rollout::RolloutView;
-use quorate_types::task_info::{LeasedTask, TaskInfo};
-use quorate_types::view::{LeaseView, PolicyView};
+use quorate_types::view::{LeaseGrant, LeaseView, PolicyView, TaskView};
 use quorate_types::{
     AgentId, Digest, Faults, GroupId, NodeId, PolicyEpoch, RequestError, Requirements, ShardLayout,
     TaskId, TaskState, Time, Timeouts, Token, TraceId,
@@ -98,7 +99,7 @@ impl Views {
 /// Tasks and leases.
 impl Views {
     /// Looks up a task that is in memory.
-    pub fn task(&self, id: TaskId) -> Option<TaskInfo> {
+    pub fn task(&self, id: TaskId) -> Option<TaskView> {
         self.shard_of(id)?.task(id)
     }
 
@@ -147,7 +148,7 @@ impl Views {
     }
 
     /// A task's lease together with its specification.
-    pub fn grant(&self, task: TaskId) -> Option<LeasedTask> {
+    pub fn grant(&self, task: TaskId) -> Option<LeaseGrant> {
         self.shard_of(task)?.grant(task)
     }
 

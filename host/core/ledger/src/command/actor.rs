@@ -1,8 +1,9 @@
 //! The origin of a command, as the audit log records it.
 
 use quorate_types::NodeId;
-use quorate_types::feature_level::{FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_RESTRICTIONS};
 use serde::{Deserialize, Serialize};
+
+use crate::feature_level::{FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_RESTRICTIONS};
 
 /// The token behind a command, and the node that received its request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,6 +16,9 @@ use crate::outcome::ApplyError;
 const HEADER_BYTES: usize = 12;
 const USUAL_BYTES: usize = 512;
 
+/// All lower kinds are system commands.
+const FIRST_SHARD_KIND: u16 = 101;
+
 /// The version of every command kind so far.
 const VERSION: u16 = 1;
 
@@ -32,8 +35,8 @@ impl Command {
             Self::As(actor, inner) => {
                 [write(CommandKind::As, at, actor), inner.encode(at)].concat().into()
             }
+            Self::SetClockV1(civil) => write(CommandKind::SetClockV1, at, civil),
             Self::SetClock(civil) => write(CommandKind::SetClock, at, civil),
-            Self::CorrectClock(civil) => write(CommandKind::CorrectClock, at, civil),
             Self::ChangeCaps(change, shards) => {
                 write(CommandKind::ChangeCaps, at, &(change, shards))
             }
@@ -94,7 +97,7 @@ pub(super) fn read_keyed(kind: CommandKind, body: &[u8]) -> Result<Command, Appl
 }
 
 pub(super) fn read_as(kind: CommandKind, body: &[u8]) -> Result<Command, ApplyError> {
-    let may_hold = |inner| inner < CommandKind::Submit as u16;
+    let may_hold = |inner| inner < FIRST_SHARD_KIND;
     unwrap(kind, body, may_hold).map(|(actor, inner)| Command::As(actor, inner))
 }
 

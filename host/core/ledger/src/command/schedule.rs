@@ -3,14 +3,14 @@
 use serde::{Deserialize, Serialize};
 
 use quorate_types::queue::ScopedName;
-use quorate_types::schedule::ScheduleDefinition;
+use quorate_types::schedule::ScheduleSpec;
 use quorate_types::{Index, Time};
 
 /// A change to a shard's schedules.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScheduleCommand {
     /// Adds a schedule, unless it exists with the same definition.
-    Add(Box<ScheduleDefinition>),
+    Add(Box<ScheduleSpec>),
     /// Pauses a schedule, or with `false` resumes it from now on.
     SetPaused(ScopedName, bool),
     /// Removes a schedule.
@@ -18,7 +18,7 @@ pub enum ScheduleCommand {
     /// Takes independent steps. Returns `Outcome::Submitted`, for the steps that submit a task.
     Advance(Vec<ScheduleStep>),
     /// Replaces the definition of an existing schedule, and keeps its counters and its last task.
-    Replace(Box<ScheduleDefinition>),
+    Replace(Box<ScheduleSpec>),
 }
 
 /// The leader's decision for a schedule that is due.
@@ -43,4 +43,7 @@ pub struct ScheduleStep {
     /// label, so this requires feature level 21.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub applies_overlap: bool,
+    /// Whether a task that the firing cancels gets to compensate. Requires feature level 28.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub compensates: bool,
 }

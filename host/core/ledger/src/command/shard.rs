@@ -1,11 +1,16 @@
 //! The bodies of a shard's commands: assignments, lost attempts and adoptions.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use quorate_types::attestation::Attester;
+use quorate_types::attestation::{AttemptResult, Attester};
 use quorate_types::recovery::{Loss, RecoveryPlan};
-use quorate_types::{AgentId, Incarnation, LoadSample, PolicyEpoch, TaskId, Token};
+use quorate_types::worker::AttemptEnd;
+use quorate_types::{
+    AgentId, Digest, Incarnation, LoadSample, PolicyEpoch, TaskId, TaskState, Token,
+};
 
+use super::{OnFull, ShardOperation};
 use crate::limits::clip;
 
 /// An attempt that ended without a report from its agent.
@@ -28,11 +33,6 @@ pub struct LostAttempt {
     pub spares_suspect: bool,
     /// The failure policy's plan, if the policy was asked.
     pub plan: Option<RecoveryPlan>,
-}
-
-impl LostAttempt {
-    /// The feature level that adds `spares_suspect`.
-    pub const FEATURE_LEVEL_SPARING: u32 = 17;
 }
 
 /// The end of a lease without a report. `Lose`, `Expire` and adoptions are all applied as these.
@@ -78,6 +78,28 @@ impl Revocation {
     }
 }
 
+/// The reports on a single attempt.
+impl ShardOperation {
+    pub(super) const fn unsigned(
+        task: TaskId,
+        token: Token,
+        result: AttemptResult,
+        plan: Option<RecoveryPlan>,
+    ) -> Self {
+        Self::FinishOne(AttemptEnd::new(task, token, result), plan, OnFull::Fail)
+    }
+
+    pub(super) const fn signed(
+        task: TaskId,
+        token: Token,
+        result: AttemptResult,
+        signature: [Digest; 2],
+    ) -> Self {
+        let end = AttemptEnd { task, token, result, signature: Some(signature), effects: None };
+        Self::FinishOne(end, None, OnFull::Fail)
+    }
+}
+
 /// A routing decision made by the leader. Applying it checks the epochs but never runs a policy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -110,6 +132,13 @@ pub struct Assignment {
     /// Whether the agent's handler for the task pauses on failure. Requires feature level 27.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pauses: bool,
+    /// Whether the task pauses on failure if it is a turn, or once it has begun a step, a child or a
+    /// wait. Requires feature level 28.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pauses_once_begun: bool,
+    /// Whether the agent checks its replays for divergence. Requires feature level 28.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub checks_replay: bool,
 }
 
 /// The decision to try a paused run again, because a worker of another version is up.
@@ -122,6 +151,35 @@ pub struct Resumption {
     pub attempts: u32,
     /// The worker's version.
     pub version: Option<String>,
+}
+
+/// Records that the leader has read from packs, so that a retry finds them in memory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Unarchived {
+    /// The records, in the format of a pack.
+    pub(crate) content: Bytes,
+    /// Each task with the pack that it was read from. A task that has left that pack is skipped.
+    pub(crate) sources: Vec<(TaskId, Digest)>,
+}
+
+/// The retry of tasks that may be archived.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Retry {
+    /// One task, like `RetryTasks`.
+    Task(TaskId),
+    /// One task from an entry of its journal, like `RetryFrom`.
+    From(TaskId, String),
+    /// One page of a filter that the leader has evaluated.
+    Listed {
+        /// The tasks that matched, ascending.
+        tasks: Vec<TaskId>,
+        /// The state that they must still have.
+        state: TaskState,
+        /// The start of the next page.
+        next: Option<TaskId>,
+    },
 }
 
 /// The status that a shard records for an agent's incarnation.
@@ -187,4 +245,13 @@ pub struct PolicyAdoption {
     pub epoch: PolicyEpoch,
     /// The policy's name.
     pub name: String,
+}
+
+/// A change to a shard's records of attachments. Repeating one has no effect.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AttachmentChange {
+    /// Values mention these digests, and the leader has their blobs.
+    Record(Vec<Digest>),
+    /// No value mentions these digests any more.
+    Forget(Vec<Digest>),
 }

@@ -11,7 +11,9 @@ use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use quorate_types::session::SessionTarget;
-use quorate_types::{Payload, Retry, Submission, TaskDefinition, Timeouts, TraceId, cbor};
+use quorate_types::{Payload, Retry, Submission, TaskSpec, Timeouts, TraceId, cbor};
+
+use super::ShardCommand;
 
 /// The (node, incarnation, sequence number) of a submission.
 pub(crate) type SubmitNonce = (u64, u64, u64);
@@ -20,7 +22,7 @@ pub(crate) type SubmitNonce = (u64, u64, u64);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskBatch {
     /// The specification, with defaults in the fields that each task has for itself.
-    pub(crate) template: TaskDefinition,
+    pub(crate) template: TaskSpec,
     pub(crate) counts_lost: bool,
     pub(crate) delay_ms: u64,
     pub(crate) tasks: Vec<BatchedTask>,
@@ -32,6 +34,13 @@ pub(crate) struct BatchedTask {
     pub(crate) idempotency_key: Option<String>,
     pub(crate) trace: TraceId,
     pub(crate) nonce: SubmitNonce,
+}
+
+impl ShardCommand {
+    /// The command that submits these tasks.
+    pub fn submit(submissions: Vec<Submission>) -> Self {
+        Self::SubmitTasks(TaskBatch::group(submissions))
+    }
 }
 
 impl TaskBatch {
@@ -66,7 +75,7 @@ impl TaskBatch {
     pub fn into_submissions(self) -> impl Iterator<Item = Submission> {
         let Self { template, counts_lost, delay_ms, tasks } = self;
         tasks.into_iter().map(move |BatchedTask { input, idempotency_key, trace, nonce }| {
-            let spec = TaskDefinition { input, idempotency_key, trace, ..template.clone() };
+            let spec = TaskSpec { input, idempotency_key, trace, ..template.clone() };
             Submission { spec, nonce, counts_lost, delay_ms }
         })
     }
@@ -75,7 +84,7 @@ impl TaskBatch {
 impl Serialize for TaskBatch {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { template, counts_lost, delay_ms, tasks } = self;
-        let TaskDefinition {
+        let TaskSpec {
             namespace,
             queue,
             capabilities,
@@ -117,7 +126,7 @@ impl<'de> Deserialize<'de> for TaskBatch {
             Tail { deterministic, liars_max, session },
             tasks,
         ) = Deserialize::deserialize(deserializer)?;
-        let template = TaskDefinition {
+        let template = TaskSpec {
             namespace,
             queue,
             capabilities,

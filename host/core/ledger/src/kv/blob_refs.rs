@@ -20,7 +20,7 @@ use quorate_types::limits::BLOB_BYTES_MAX;
 use crate::blob_uses::{BlobUses, UseKind};
 use crate::caps::BlobBytes;
 use crate::maps::count_down;
-use crate::mentions::{count_mentions, exact_mentions, long_runs, mentions};
+use crate::mentions::{Mentions, exact_mentions, long_runs, mentions};
 use crate::set_hash::{RecordHash, SetHash};
 
 /// The keys bound the size: each digest takes 64 bytes in a value, and about twice as many here.
@@ -30,7 +30,7 @@ pub(crate) struct BlobRefs {
     counts: OrdMap<Digest, u64>,
     by_namespace: OrdMap<(Digest, Arc<str>), u64>,
     /// The digests that other digits touch. They keep their blobs, but are never recorded.
-    touched: OrdMap<Digest, u64>,
+    touched: Mentions<Arc<str>>,
     /// The counted digests that are known to be blobs, with their sizes. Empty below level 26.
     recorded: OrdMap<Digest, u64>,
     /// Derived from `recorded`.
@@ -45,7 +45,7 @@ impl BlobRefs {
         self.uses.note_each(mentioned.iter().copied(), UseKind::Output);
         for run in long_runs(&value.0) {
             self.uses.note_each(mentions(run), UseKind::MaybeCopied);
-            count_mentions(&mut self.touched, run, true);
+            self.touched.count(run, true, || Arc::clone(namespace));
         }
 
         for digest in mentioned {
@@ -60,7 +60,9 @@ impl BlobRefs {
     }
 
     pub(super) fn remove(&mut self, namespace: &Arc<str>, value: &Value) {
-        long_runs(&value.0).for_each(|run| count_mentions(&mut self.touched, run, false));
+        for run in long_runs(&value.0) {
+            self.touched.count(run, false, || Arc::clone(namespace));
+        }
 
         for digest in digests(value) {
             let key = (digest, Arc::clone(namespace));
@@ -128,7 +130,14 @@ impl BlobRefs {
     }
 
     pub(crate) const fn touched(&self) -> &OrdMap<Digest, u64> {
-        &self.touched
+        self.touched.counts()
+    }
+
+    /// The namespaces whose values mention the digest.
+    pub(crate) fn mentioners(&self, digest: Digest) -> impl Iterator<Item = &str> {
+        let later = self.by_namespace.range((digest, Arc::<str>::from(""))..).map(|(key, _)| key);
+        let exact = later.take_while(move |key| key.0 == digest).map(|key| &key.1);
+        exact.chain(self.touched.sources(digest)).map(|namespace| &**namespace)
     }
 
     pub(crate) fn is_recorded(&self, digest: &Digest) -> bool {

@@ -101,6 +101,18 @@ impl Kv {
         Ok(())
     }
 
+    /// Checks that keys and state leave space for the events that a namespace's sessions have.
+    pub(crate) fn check_transcript_cap(
+        &self,
+        namespace: &str,
+        bytes: u64,
+    ) -> Result<(), RequestError> {
+        if bytes == 0 {
+            return Ok(());
+        }
+        self.check_cap(namespace, ("the bytes of keys, state and events", |it| it.key_bytes), bytes)
+    }
+
     /// Counts the state of sessions against a namespace's caps, or takes it off.
     pub(crate) fn count_state(&mut self, namespace: &str, keys: u64, bytes: u64, present: bool) {
         let usage = slot(&mut self.state_usage, namespace);

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use quorate_types::RequestError;
-use quorate_types::error::legacy::NOT_AS_EXPECTED;
+use quorate_types::error::stored::NOT_AS_EXPECTED;
 use quorate_types::kv::{
     Compare, Expect, KvRecord, LeaseId, Op, OpResult, OperationResult, Revision, Txn, Value,
     partition_key,

@@ -22,7 +22,8 @@ use quorate_types::service::Erasure;
 use quorate_types::{Faults, Index, RequestError, Time};
 
 use super::{Kv, KvLimits};
-use crate::{Command, FEATURE_LEVEL_SUPPORTED, Ledger, Outcome, ShardCommand, SystemCommand};
+use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
+use crate::{Command, Ledger, Outcome, ShardCommand, SystemCommand};
 
 const SPACE: &str = "default";
 
@@ -36,7 +37,10 @@ impl Store {
     pub(super) fn new(limits: KvLimits) -> Self {
         let mut ledger = Ledger::new(&Faults::none());
         ledger.shard.kv = Kv::new(limits);
-        Self { ledger, now: Time(1_000_000), index: Index(0) }
+
+        let mut store = Self { ledger, now: Time(1_000_000), index: Index(0) };
+        store.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SUPPORTED));
+        store
     }
 
     /// Applies a command, and checks the incremental digest against a recomputed one.
@@ -48,9 +52,7 @@ impl Store {
         applied.outcome
     }
 
-    /// Raises the feature level, and applies the erasures.
     pub(super) fn erase(&mut self, erasures: Vec<Erasure>) {
-        self.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SUPPORTED));
         for erasure in erasures {
             assert_eq!(self.apply(Command::Erase(erasure)), Outcome::Done);
         }

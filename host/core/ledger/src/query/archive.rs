@@ -2,19 +2,29 @@
 
 use quorate_types::doctor::Evictions;
 use quorate_types::recovery::TaskSelector;
-use quorate_types::{Digest, RequestError, TaskId};
+use quorate_types::{Digest, RequestError, TaskId, TaskState};
 
-use crate::command::ShardCommand;
+use crate::command::{Retry, ShardCommand};
 use crate::ledger::Ledger;
 use crate::outcome::Outcome;
-use crate::shard::archive::refusal_of_archived;
-use crate::shard::packs::Drafts;
-use crate::shard::select::select_removed;
+use crate::shard::archive::{has_ended, retry_of_archived};
+use crate::shard::packs::{Drafts, Returning};
+use crate::shard::select::{select_removed, select_retried};
 
 impl Ledger {
-    /// The number of archived tasks.
+    /// The number of archived tasks that will expire.
     pub const fn archived_tasks(&self) -> u64 {
         self.shard.archive().shares().weight()
+    }
+
+    /// The number of archived dead letters, with the tasks that their retry needs.
+    pub const fn archived_dead_letters(&self) -> u64 {
+        self.shard.archive().kept().weight()
+    }
+
+    /// Whether the shard has applied `ShardCommand::KeepDeadLetters`.
+    pub const fn keeps_dead_letters(&self) -> bool {
+        self.shard.tasks().keeps_dead_letters()
     }
 
     /// The ids of the archived tasks, pack by pack.
@@ -61,9 +71,55 @@ impl Ledger {
         Ok((command, u64::try_from(lost).unwrap_or(u64::MAX)))
     }
 
+    /// The command that retries the selected task or page, optionally from an entry of the journal.
+    /// It carries the records that this copy of the state has loaded for it. Also returns the number
+    /// of tasks that stay because their pack is lost.
+    ///
+    /// # Errors
+    /// Those of `RetryTasks`.
+    pub fn retry_command(
+        &self,
+        selector: TaskSelector,
+        entry: Option<String>,
+    ) -> Result<(ShardCommand, u64), RequestError> {
+        let shard = &self.shard;
+        let mut returning = Returning::new(shard.listing(), shard.journals());
+        let mut lost = 0;
+
+        let retry = match selector {
+            TaskSelector::Id(id) => {
+                returning.add(id);
+                match (returning.is_empty(), entry) {
+                    (true, None) => return Ok((ShardCommand::RetryTasks(selector), 0)),
+                    (true, Some(entry)) => return Ok((ShardCommand::RetryFrom(id, entry), 0)),
+                    (false, None) => Retry::Task(id),
+                    (false, Some(entry)) => Retry::From(id, entry),
+                }
+            }
+            TaskSelector::Matching { .. } if !self.keeps_dead_letters() => {
+                return Ok((ShardCommand::RetryTasks(selector), 0));
+            }
+            TaskSelector::Matching { state, .. } => {
+                let (mut tasks, mut next) = select_retried(shard.listing(), &selector)?;
+                if let Some(end) = tasks.iter().position(|id| !returning.add(*id)) {
+                    next = Some(tasks[end]);
+                    tasks.truncate(end);
+                }
+                lost = tasks.extract_if(.., |id| shard.archive().is_lost(*id)).count() as u64;
+                Retry::Listed { tasks, state: state.unwrap_or(TaskState::DeadLetter), next }
+            }
+        };
+        Ok((ShardCommand::RetryArchived(returning.finish(), retry), lost))
+    }
+
+    /// Whether a retry was refused because its task moved to disk after the command was built.
+    pub fn is_retry_outdated(error: &RequestError) -> bool {
+        *error == retry_of_archived()
+    }
+
     /// Whether a command may have got this error only because the task's record was archived.
     pub fn may_need_record(task: TaskId, error: &RequestError) -> bool {
-        *error == refusal_of_archived(task)
+        TaskState::ALL.into_iter().any(|state| state.is_final() && *error == has_ended(task, state))
     }
 
     /// The outcome that a command would have in this state, which does not change.

@@ -1,7 +1,7 @@
 //! The blobs that a group's records refer to.
 //!
 //! The reference of a task, a schedule, a pack or a plugin is always to a blob. A digest in a value
-//! may be only a checksum, until it is recorded. Only those in keys are ever recorded.
+//! may be only a checksum, until it is recorded: by the key's own shard, or else as an attachment.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -43,8 +43,24 @@ impl Ledger {
     /// large values and in packs, which only an [`AttachmentIndex`](crate::AttachmentIndex) knows.
     pub fn refers_to(&self, blob: &Digest) -> bool {
         self.shard.kv.blob_refs.contains(blob)
-            || self.mention_counts().iter().any(|counts| counts.contains_key(blob))
+            || self.has_inline_mention(blob)
             || self.needs_blob(blob)
+    }
+
+    /// Returns whether [`Self::inline_mentions`] lists the digest.
+    pub fn has_inline_mention(&self, digest: &Digest) -> bool {
+        self.mention_counts().iter().any(|counts| counts.contains_key(digest))
+    }
+
+    /// The attachments that this group records as blobs. Their mentions may be in other groups, and
+    /// may have ended.
+    pub fn attachments(&self) -> impl Iterator<Item = Digest> {
+        self.shard.attachments().records()
+    }
+
+    /// Those of [`Self::attachments`] that are in a range.
+    pub fn attachments_in(&self, range: RangeInclusive<Digest>) -> impl Iterator<Item = Digest> {
+        self.shard.attachments().within(range)
     }
 
     /// The digests in inline values, apart from [`Self::kv_blob_refs`]. One may be listed more than once.
@@ -77,13 +93,14 @@ impl Ledger {
         self.reference_maps().chain([self.shard.kv.blob_refs.records()])
     }
 
-    /// The digests in a range that this group refers to, apart from attachments. A digest may be
-    /// listed more than once.
+    /// The digests in a range that this group refers to, or records as attachments. A digest may
+    /// be listed more than once.
     pub fn references_in(&self, range: &RangeInclusive<Digest>) -> impl Iterator<Item = Digest> {
         let counted = self.reference_maps().flat_map(|map| map.range(range.clone()));
         let of_tasks = counted.map(|(blob, _count)| *blob);
         let of_values = self.shard.kv.blob_refs.within(range.clone());
-        of_tasks.chain(of_values).chain(self.plugin_blobs().filter(|blob| range.contains(blob)))
+        let of_plugins = self.plugin_blobs().filter(|blob| range.contains(blob));
+        of_tasks.chain(of_values).chain(of_plugins).chain(self.attachments_in(range.clone()))
     }
 
     /// The digests that this group refers to and an earlier state of it did not, and those whose
@@ -98,6 +115,7 @@ impl Ledger {
             added.extend(added_keys(before, after));
         }
         added.extend(self.shard.kv.blob_refs.changed_since(&earlier.shard.kv.blob_refs));
+        added.extend(self.shard.attachments().changed_since(earlier.shard.attachments()));
         added
     }
 

@@ -3,7 +3,7 @@
 use quorate_types::Index;
 use quorate_types::service::Erasure;
 
-use crate::blob_uses::BlobUse;
+use crate::blob_uses::{BlobUse, UseList};
 use crate::ledger::Ledger;
 use crate::shard::packs::ListedPack;
 
@@ -24,11 +24,8 @@ impl Ledger {
         self.shard.archive().packs().values().cloned().map(ListedPack).collect()
     }
 
-    /// The references that the entries after `seen` have made to blobs. Only the latest
-    /// entries that this replica has applied itself are covered.
+    /// The references that the entries after `seen` have made to blobs. Only the latest are covered.
     pub fn blob_uses(&self, seen: Index) -> impl Iterator<Item = BlobUse> {
-        let blobs = self.shard.blobs();
-        let lists = [&blobs.uses, &blobs.mention_uses, &self.shard.kv.blob_refs.uses];
-        lists.into_iter().flat_map(move |uses| uses.after(seen))
+        UseList::ALL.into_iter().flat_map(move |list| self.shard.blob_uses(list).after(seen))
     }
 }

@@ -3,17 +3,29 @@
 //! A reader's whole position is one offset, because it gets the running attempt's events without a
 //! gap. Once that attempt has ended, the offsets that it did not store are those to drop.
 
+use std::sync::Arc;
+
 use quorate_types::service::{EventQuery, StreamId};
 use quorate_types::task_event::TaskEvent;
-use quorate_types::{RequestError, TaskId, TaskState};
+use quorate_types::{RequestError, TaskId};
 
 use super::live_events::{Live, LiveEvents};
+use super::loaded_events::{EventPart, LoadedEvents};
 use crate::ledger::Ledger;
 use crate::shard::cold::PackRef;
 use crate::shard::streams::{
-    BLOCK, ColdRuns, Content, DROP_SEQ, END_SEQ, block_at, end_error, stream_of,
+    BLOCK, ColdRuns, DROP_SEQ, END_SEQ, Run, block_at, end_error, stream_of,
 };
 use crate::shard::task::Task;
+
+/// The result of a read of a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EventPage {
+    /// The next events, if there are any.
+    Ready(Vec<TaskEvent>),
+    /// The read must be repeated with this part too: see [`crate::SessionRead::Events`].
+    OnDisk(EventPart),
+}
 
 struct Page {
     events: Vec<TaskEvent>,
@@ -27,12 +39,18 @@ impl Page {
         self.events.push(event);
         (self.bytes_left > 0).then_some(())
     }
+
+    /// Adds the events of a run that have an offset of at least `from`.
+    fn push_run(&mut self, run: &Run, from: u64) -> Option<()> {
+        (run.first.max(from)..=run.last()).try_for_each(|offset| self.push(run.event(offset)))
+    }
 }
 
 /// One read. Its steps return `None` once the page is full, or the next event is on disk.
 struct Read<'a> {
     ledger: &'a Ledger,
     query: &'a EventQuery,
+    loaded: &'a [Arc<LoadedEvents>],
     /// The highest offset that the read has passed.
     position: u64,
     page: Page,
@@ -51,40 +69,18 @@ impl Ledger {
         self.shard.streams().changed_since(earlier.shard.streams())
     }
 
-    /// The next page of a stream, which ends with the event that reaches `bytes_max`. A session that
-    /// does not exist yet has an empty one.
+    /// The next page of a stream, which ends with the event that reaches `bytes_max`, or before the
+    /// first that is on disk and not in `loaded`. A session that does not exist yet has an empty one.
     ///
     /// # Errors
     /// `NotFound` for an unknown task, and `Compacted` for an offset that is not in the stream.
-    /// `Unavailable` if the page is on disk: see [`crate::ColdRead`].
-    pub fn events<'a>(
+    pub fn event_page<'a>(
         &self,
         query: &EventQuery,
         bytes_max: usize,
         live: impl FnOnce(TaskId) -> Option<&'a LiveEvents>,
-    ) -> Result<Vec<TaskEvent>, RequestError> {
-        let read = self.read_events(query, bytes_max, live)?;
-        if read.wanted.is_some() && read.page.events.is_empty() {
-            return Err(RequestError::Unavailable("the events are still on disk".to_owned()));
-        }
-        Ok(read.page.events)
-    }
-
-    /// The part with which the next page begins, if that is on disk.
-    pub(crate) fn events_on_disk(&self, query: &EventQuery) -> Option<PackRef> {
-        // Only ended turns move to disk, so this spares a live reader the search.
-        if query.after >= self.shard.streams().get(&query.stream)?.base {
-            return None;
-        }
-        self.read_events(query, 1, |_task| None).ok()?.wanted
-    }
-
-    fn read_events<'a, 'r>(
-        &'r self,
-        query: &'r EventQuery,
-        bytes_max: usize,
-        live: impl FnOnce(TaskId) -> Option<&'a LiveEvents>,
-    ) -> Result<Read<'r>, RequestError> {
+        loaded: &[Arc<LoadedEvents>],
+    ) -> Result<EventPage, RequestError> {
         let streams = self.shard.streams();
         let (writer, followed) = match &query.stream {
             StreamId::Task(task) => (Some(*task), Some(*task)),
@@ -108,7 +104,12 @@ impl Ledger {
             Some(None) => u64::from(u32::MAX) * BLOCK,
             None => stream.map_or(0, |stream| stream.base),
         };
-        let is_lost = stream.is_some_and(|stream| streams.is_lost(stream, query.after));
+        let find = |place| loaded_part(loaded, place);
+        let is_lost = match stream.map(|stream| streams.is_lost(stream, query.after, find)) {
+            Some(Err(place)) => return Ok(on_disk(query, place)),
+            Some(Ok(is_lost)) => is_lost,
+            None => false,
+        };
         if query.after != 0 && (is_lost || !(expired..=highest).contains(&query.after)) {
             return Err(RequestError::Compacted(format!("offset {}", query.after)));
         }
@@ -116,8 +117,8 @@ impl Ledger {
         let running = writer.and_then(|it| self.shard.task(it)).filter(|it| it.lease().is_some());
         let position = query.after.max(expired);
         let page = Page { events: Vec::new(), bytes_left: bytes_max };
-        let mut read = Read { ledger: self, query, position, page, wanted: None };
-        let open_block = running.map_or(u64::MAX, |task| streams.block_of(task));
+        let mut read = Read { ledger: self, query, loaded, position, page, wanted: None };
+        let open_block = streams.open_block(running);
         if read.ended_attempts(open_block).is_some() {
             match (running, followed) {
                 (Some(task), _) if followed.is_none_or(|followed| followed == task.id) => {
@@ -131,11 +132,46 @@ impl Ledger {
                 (_, None) => {}
             }
         }
-        Ok(read)
+        Ok(read.finish())
     }
 }
 
-impl Read<'_> {
+fn loaded_part(loaded: &[Arc<LoadedEvents>], place: PackRef) -> Option<&[Arc<Run>]> {
+    loaded.iter().find_map(|events| events.part(place))
+}
+
+fn on_disk(query: &EventQuery, place: PackRef) -> EventPage {
+    let StreamId::Session(session) = &query.stream else {
+        unreachable!("only the events of sessions move to disk")
+    };
+    EventPage::OnDisk(EventPart::new(session.clone(), place))
+}
+
+impl<'a> Read<'a> {
+    fn finish(self) -> EventPage {
+        match self.wanted {
+            Some(place) if self.page.events.is_empty() => on_disk(self.query, place),
+            Some(_) | None => EventPage::Ready(self.page.events),
+        }
+    }
+
+    /// The runs of `stub`'s part, or without a stub, `run` itself.
+    fn resolve(
+        &mut self,
+        run: &'a Run,
+        stub: Option<&ColdRuns>,
+    ) -> Option<impl Iterator<Item = &'a Run> + use<'a>> {
+        let mut part: &'a [Arc<Run>] = &[];
+        if let Some(ColdRuns { place, .. }) = stub {
+            let Some(runs) = loaded_part(self.loaded, *place) else {
+                self.wanted = Some(*place);
+                return None;
+            };
+            part = runs;
+        }
+        Some(stub.is_none().then_some(run).into_iter().chain(part.iter().map(Arc::as_ref)))
+    }
+
     /// Adds the stored events before `open_block`, and the drop for the block that the reader is in.
     fn ended_attempts(&mut self, open_block: u64) -> Option<()> {
         let EventQuery { stream, turn, after, .. } = self.query;
@@ -144,35 +180,38 @@ impl Read<'_> {
             return None;
         }
 
-        let runs = self.ledger.shard.streams().runs(stream, self.first_wanted());
-        for run in runs.take_while(|run| run.first < open_block) {
-            if let Some(drop) = drop.take_if(|drop| drop.offset < run.first) {
-                self.page.push(drop)?;
-            }
-            if let Some(stub) = run.stub() {
-                if turn.is_some_and(|turn| !self.may_hold(stub, turn)) {
-                    continue;
-                }
-                self.wanted = Some(stub.place);
-                return None;
-            }
-            if turn.is_some_and(|turn| turn != run.task) {
+        let from = self.first_wanted();
+        let records = self.ledger.shard.streams().runs(stream, from);
+        for record in records.take_while(|record| record.first < open_block) {
+            if turn.is_some_and(|turn| !self.may_hold(record, turn)) {
                 continue;
             }
 
-            // A retried turn has several ends, and its own reader must stop only at the last.
-            if turn.is_none() || matches!(run.content, Content::Data(_)) {
-                for offset in run.first.max(self.position + 1)..=run.last() {
-                    self.page.push(run.event(offset))?;
+            for run in self.resolve(record, record.stub())?.filter(|run| run.last() >= from) {
+                if let Some(drop) = drop.take_if(|drop| drop.offset < run.first) {
+                    self.page.push(drop)?;
                 }
+                if turn.is_some_and(|turn| turn != run.task) {
+                    continue;
+                }
+
+                // A retried turn has several ends, and its own reader must stop only at the last.
+                if turn.is_none() || !run.ends_turn() {
+                    self.page.push_run(run, self.position + 1)?;
+                }
+                self.position = run.last();
             }
-            self.position = run.last();
         }
         drop.map_or(Some(()), |drop| self.page.push(drop))
     }
 
-    /// Whether a part can have events of a turn. Those of a turn that may still run stay in memory.
-    fn may_hold(&self, stub: &ColdRuns, turn: TaskId) -> bool {
+    /// Whether a run or a stub can have events of a turn.
+    fn may_hold(&self, run: &Run, turn: TaskId) -> bool {
+        let Some(stub) = run.stub().filter(|_stub| run.ends_turn()) else {
+            return run.task == turn;
+        };
+
+        // A part with the end of a turn has only turns that will not run again.
         let [lowest, highest] = stub.tasks;
         (lowest..=highest).contains(&turn) && self.ledger.shard.tasks().unfinished(turn).is_none()
     }
@@ -203,14 +242,14 @@ impl Read<'_> {
         let stream = self.ledger.shard.streams().get(&self.query.stream);
         let mut next = block.max(stream.map_or(0, |stream| stream.intact)) + 1;
         let mut gaps = Vec::new();
-        let runs = self.ledger.shard.streams().runs(&self.query.stream, next);
-        for run in runs.take_while(|run| run.first <= after) {
-            if let Some(stub) = run.stub() {
-                self.wanted = Some(stub.place);
-                return None;
+        let records = self.ledger.shard.streams().runs(&self.query.stream, next);
+        for record in records.take_while(|record| record.first <= after) {
+            // The stub of a part from within a turn knows its own gaps.
+            let runs = self.resolve(record, record.stub().filter(|_stub| record.ends_turn()))?;
+            for (first, last) in runs.flat_map(Run::ranges).filter(|(first, _)| *first <= after) {
+                gaps.extend((next < first).then(|| [next, first - 1]));
+                next = next.max(last + 1);
             }
-            gaps.extend((next < run.first).then(|| [next, run.first - 1]));
-            next = run.last() + 1;
         }
         gaps.extend((next <= after).then_some([next, after]));
         (!gaps.is_empty()).then(|| TaskEvent::dropping(block + DROP_SEQ, gaps))
@@ -225,8 +264,12 @@ impl Read<'_> {
         let mut seq = u32::try_from(self.position.saturating_sub(block)).ok()?;
         loop {
             seq += 1;
-            if let Some(run) = streams.run_at(&self.query.stream, offset(seq)) {
-                self.page.push(run.event(offset(seq)))?;
+            if let Some(record) = streams.run_at(&self.query.stream, offset(seq)) {
+                // A part of a running attempt has no gap.
+                for run in self.resolve(record, record.stub())? {
+                    self.page.push_run(run, offset(seq))?;
+                }
+                seq = u32::try_from(record.last() - block).ok()?;
                 continue;
             }
             match live?.get(seq) {
@@ -245,9 +288,9 @@ impl Read<'_> {
     /// Adds the end of the one task that the reader follows, if it has finished.
     fn end_of(&mut self, id: TaskId) {
         let task = self.ledger.shard.task(id);
-        // Only completed tasks are archived.
-        let state = task.map_or(TaskState::Completed, |task| task.state());
-        if state.is_final() {
+        if let Ok(state) = self.ledger.shard.listing().state_of(id)
+            && state.is_final()
+        {
             // The position has passed a turn's stored end. Other tasks have none.
             let plain = task.filter(|task| task.spec.session().is_none());
             let block = plain.map_or(0, |task| self.ledger.shard.streams().block_of(task));

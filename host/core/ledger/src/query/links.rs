@@ -20,7 +20,7 @@ fn spec_filter(query: &LinkQuery) -> Option<impl Fn(&Task) -> bool> {
     };
     let TaskSelector::Matching { labels, capabilities, .. } = selector else { return None };
     let matches = |task: &Task| {
-        labels.iter().all(|label| label.selects(&task.spec.expand()))
+        labels.iter().all(|label| label.matches(&task.spec.expand()))
             && capabilities.iter().all(|name| task.spec.capabilities.contains(name))
     };
     (!labels.is_empty() || !capabilities.is_empty()).then_some(matches)

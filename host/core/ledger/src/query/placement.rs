@@ -22,8 +22,8 @@ use crate::system::tables::Tables;
 
 /// Replicas on one node. Each publishes load samples, and gossip holds 8,192 records for a node.
 pub(super) const NODE_REPLICAS_MAX: usize = 2048;
-/// The time that a surplus replica gets to finish its work. Its tasks are then requeued.
-const STOP_GRACE: Duration = Duration::from_secs(30);
+/// The time that a stopping replica gets to finish its calls. Its node retires it once it is idle.
+const STOP_GRACE: Duration = Duration::from_secs(600);
 /// A plan ends after the deployment that takes it beyond this many changes, which keeps it well
 /// within one entry.
 const CHANGES_MAX: usize = 4096;
@@ -104,6 +104,14 @@ impl Ledger {
             let agent = deployment.replica_agent(number, self.system.agents());
             let agent = agent.filter(|agent| agent.retired.is_none());
             match (replica.stopping, agent, hosts.get_mut(&replica.node)) {
+                // Only a new incarnation can become a standby, and that would end the running tasks.
+                (None, Some(agent), _)
+                    if deployment.spec.standby_for.is_some()
+                        && agent.role.is_none()
+                        && has_leases(agent.id) =>
+                {
+                    placement.stop.push(number);
+                }
                 (None, _, Some(rank)) => {
                     kept.push((agent.is_none(), *rank, number));
                     *rank += 1;
@@ -123,9 +131,8 @@ impl Ledger {
                 }
                 (None, Some(_agent), None) => placement.stop.push(number),
                 (Some(since), Some(agent), _) => {
-                    // A drain waits for running tasks, however long they take.
-                    let is_awaited = self.is_drained(replica.node) && has_leases(agent.id);
-                    if since + STOP_GRACE <= now && !is_awaited {
+                    // A running task is bounded by its own run timeout.
+                    if since + STOP_GRACE <= now && !has_leases(agent.id) {
                         placement.remove.push(number);
                     }
                 }

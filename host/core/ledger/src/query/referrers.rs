@@ -9,6 +9,7 @@ use quorate_types::{Digest, Payload};
 
 use crate::kv::blob_refs::digests;
 use crate::ledger::Ledger;
+use crate::mentions::mentions;
 use crate::shard::outbox::OutboxRecord;
 use crate::shard::sessions::SessionRecord;
 use crate::shard::streams::StreamRecord;
@@ -27,8 +28,14 @@ impl Referrers<'_> {
     }
 
     fn add_payload(&mut self, payload: Option<&Payload>, referrer: Arguments<'_>) {
-        if let Some(Payload::Blob { digest, .. }) = payload {
-            self.add(*digest, referrer);
+        match payload {
+            Some(Payload::Blob { digest, .. }) => self.add(*digest, referrer),
+            Some(Payload::Inline(value)) => {
+                for digest in mentions(value) {
+                    self.add(digest, format_args!("an attachment in {referrer}"));
+                }
+            }
+            None => {}
         }
     }
 }
@@ -67,6 +74,10 @@ impl Ledger {
                         let id = &session.id;
                         referrers.add(stub.place.pack, format_args!("the state of session `{id}`"));
                     }
+                }
+                SessionRecord::KeyStub(stub) => {
+                    let id = &stub.span.session;
+                    referrers.add(stub.place.pack, format_args!("the state of session `{id}`"));
                 }
                 SessionRecord::UsesDisk => {}
             }
@@ -113,7 +124,7 @@ impl Ledger {
 
         for pack in self.shard.archive().packs().values() {
             let namespace = &pack.namespace;
-            referrers.add(pack.digest, format_args!("completed tasks of namespace `{namespace}`"));
+            referrers.add(pack.digest, format_args!("archived tasks of namespace `{namespace}`"));
         }
         // Every other reference that the index counts is in a pack, which is not in memory.
         for blob in self.shard.blobs().counts().keys() {

@@ -1,5 +1,8 @@
 //! Reads of paused runs, and of the versions that runs are tied to.
 
+use std::collections::BTreeMap;
+
+use quorate_types::agent::VersionTie;
 use quorate_types::run::RunView;
 use quorate_types::{Requirements, TaskId};
 
@@ -29,17 +32,15 @@ pub struct RunVersions<'a> {
     /// The version of the latest attempt.
     pub attempt: Option<&'a str>,
     /// The version that the run stays with.
-    pub tie: Option<&'a str>,
+    pub tie: Option<&'a VersionTie>,
 }
 
 /// Reads of a shard.
 impl Ledger {
     /// The versions of a task's code. An unknown task has none.
     pub fn run_versions(&self, task: TaskId) -> RunVersions<'_> {
-        let Some(run) = self.shard.task(task).map(|task| task.run()) else {
-            return RunVersions::default();
-        };
-        RunVersions { attempt: run.version.as_deref(), tie: run.tie.as_deref() }
+        let Some(task) = self.shard.task(task) else { return RunVersions::default() };
+        RunVersions { attempt: task.run().version.as_deref(), tie: task.wanted().tie.as_deref() }
     }
 
     /// Whether the shard has a paused run.
@@ -62,15 +63,14 @@ impl Ledger {
         limit: usize,
     ) -> Vec<Resumption> {
         let mut found = Vec::new();
-        for (kind, runs) in self.shard.tasks().runs().paused() {
+        let paused = self.shard.tasks().runs().paused();
+        for (kind, runs) in paused.iter().filter(|(kind, _runs)| !kind.until_retry) {
             let handler = |agent: &Agent| {
-                let (version, pauses) =
-                    agent.profile.handler(kind.wanted.capabilities.names(), None);
-                (version.map(str::to_owned), pauses)
+                let handler = agent.profile.handler(kind.wanted.capabilities.names(), None);
+                (handler.version.map(str::to_owned), handler.pauses_runs())
             };
             let others = system.agents_for(&kind.wanted).filter(|agent| {
                 let (version, pauses) = handler(agent);
-                // A handler without the option could make the run a dead letter.
                 let is_safe = !kind.pauses || pauses;
                 version != kind.version && is_safe && agent.serves(&kind.queue) && takes_work(agent)
             });
@@ -97,7 +97,7 @@ impl Ledger {
         found
     }
 
-    /// Whether a task's handler pauses on failure. Before the first attempt, that is so if a worker
+    /// Whether a turn pauses on failure. Before the first attempt, that is so if a worker
     /// of `system` says so. Returns `None` unless the task is unfinished.
     pub fn pauses_on_failure(&self, task: TaskId, system: &Self) -> Option<bool> {
         let task = self.shard.task(task).filter(|task| task.finished().is_none())?;
@@ -106,7 +106,8 @@ impl Ledger {
         }
 
         let wanted = task.wanted();
-        let pauses = |agent: &Agent| agent.profile.pauses(wanted.capabilities.names());
+        let pauses =
+            |agent: &Agent| agent.profile.handler(wanted.capabilities.names(), None).pauses_runs();
         let tags = Tag::all_of(Some(&wanted.namespace), &wanted.capabilities);
         let mut registered = system.find_agents(&tags).peekable();
         if registered.peek().is_some() {
@@ -121,9 +122,9 @@ impl Ledger {
 /// Reads of the system group.
 impl Ledger {
     /// The version that runs with these requirements stay with, if a worker of it can take them, or
-    /// if the cluster has its source.
+    /// if the cluster has its source. A run that is failing tries a later version instead.
     pub fn held_tie<'a>(
-        &self,
+        &'a self,
         wanted: &'a Requirements,
         takes_work: impl Fn(&Agent) -> bool,
     ) -> Option<&'a str> {
@@ -131,10 +132,40 @@ impl Ledger {
         let mut tags = Tag::all_of(Some(&wanted.namespace), &wanted.capabilities);
         tags.extend([Tag::Active, Tag::Version(&tie.version)]);
 
-        let mut agents = self.find_agents(&tags);
-        let is_held =
-            agents.any(|it| it.serves(&tie.queue) && !self.is_draining(it) && takes_work(it));
-        (is_held || self.stores_version(&wanted.namespace, &tie.version)).then_some(&tie.version)
+        let is_available = |agent: &Agent| {
+            agent.serves(&tie.queue) && !self.is_draining(agent) && takes_work(agent)
+        };
+        let is_held = self.find_agents(&tags).any(is_available)
+            || self.stores_version(&wanted.namespace, &tie.version);
+
+        is_held.then(|| self.later_version(wanted, tie, is_available).unwrap_or(&tie.version))
+    }
+
+    /// The newest version that came up after the one on which a run is failing, and may have a fix.
+    fn later_version(
+        &self,
+        wanted: &Requirements,
+        tie: &VersionTie,
+        is_available: impl Fn(&Agent) -> bool,
+    ) -> Option<&str> {
+        tie.tried.as_ref()?;
+
+        // A version counts from its first worker, since an old one can restart during a rollout.
+        let mut came_up = BTreeMap::new();
+        for agent in self.agents_for(wanted).filter(|agent| is_available(agent)) {
+            let handler = agent.profile.handler(wanted.capabilities.names(), None);
+            let Some(version) = handler.version else { continue };
+
+            if version == tie.version || handler.pauses_runs() && tie.yields_to(version) {
+                let first = came_up.entry(version).or_insert(agent.registered);
+                *first = agent.registered.min(*first);
+            }
+        }
+
+        // A version that is only kept as a deployment's earlier source is older than all of these.
+        let tied_since = came_up.remove(tie.version.as_str()).flatten();
+        let (version, since) = came_up.into_iter().max_by_key(|(_version, since)| *since)?;
+        (since > tied_since).then_some(version)
     }
 
     /// Whether a deployment from source will run a version again once it has a replica, such as

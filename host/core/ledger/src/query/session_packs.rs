@@ -9,7 +9,8 @@ use crate::ledger::Ledger;
 use crate::shard::cold::ColdPacks;
 use crate::shard::packs::{PackError, task_pack_mentions};
 use crate::shard::session_packs::{
-    SessionDraft, SessionDrafts, Source, is_session_pack, rewrite, session_pack_mentions,
+    MergedPack, MergedParts, SessionDraft, SessionDrafts, Source, is_session_pack, rewrite,
+    session_pack_mentions,
 };
 use crate::stores::Usage;
 
@@ -44,9 +45,19 @@ impl Ledger {
     /// Whether `ShardCommand::UseDisk` is due: the sessions have passed `memory_max`, or the events
     /// of tasks could soon displace theirs.
     pub fn should_use_disk(&self, memory_max: u64) -> bool {
-        let [Usage { used, limit, .. }, _longest] = self.shard.streams().usage(false);
+        let Usage { used, limit, .. } = self.shard.streams().shard_usage(false);
         let is_short = self.session_memory() > memory_max || used > limit / 2;
         is_short && !self.sessions_use_disk()
+    }
+
+    /// Whether the shard has applied `ShardCommand::KeepEvents`.
+    pub const fn keeps_events(&self) -> bool {
+        self.shard.streams().keeps_events()
+    }
+
+    /// The size of the sessions' events in memory and on disk, before compression.
+    pub const fn transcript_bytes(&self) -> u64 {
+        self.shard.streams().transcript_bytes()
     }
 
     /// Whether the shard has applied `ShardCommand::UseDisk`.
@@ -60,9 +71,24 @@ impl Ledger {
     }
 
     /// Writes packs of the sessions that have been idle for longest, so that three quarters of
-    /// `memory_max` remain.
-    pub fn draft_session_packs(&self, memory_max: u64) -> SessionDrafts {
-        self.pack_source().draft(memory_max)
+    /// `memory_max` remain. `merged` has the parts of [`Self::merged_packs`] that could be read. It must
+    /// be absent below feature level 28, and all parts of the state are then shared ones.
+    pub fn draft_session_packs(
+        &self,
+        memory_max: u64,
+        merged: Option<&MergedParts>,
+    ) -> SessionDrafts {
+        self.pack_source().draft(memory_max, merged)
+    }
+
+    /// Whether any state stays on disk during turns. If not, there are no [`Self::merged_packs`].
+    pub fn has_key_parts(&self) -> bool {
+        self.shard.sessions().has_key_parts()
+    }
+
+    /// The packs with parts that [`Self::draft_session_packs`] would merge with later values.
+    pub fn merged_packs(&self, memory_max: u64) -> Vec<MergedPack> {
+        self.pack_source().merged_packs(memory_max)
     }
 
     /// The blobs that have state or events of sessions, or values of journals.
@@ -98,9 +124,16 @@ impl Ledger {
         rewrite(&self.pack_source(), pack, content)
     }
 
-    /// The sessions whose current turn waits for state that is on disk, oldest turn first.
+    /// The sessions whose current turn waits for shared parts that are on disk, oldest turn first.
     pub fn waking_sessions(&self) -> impl Iterator<Item = &SessionId> {
         self.shard.sessions().waking()
+    }
+
+    /// The session of a turn, if that is one of [`Self::waking_sessions`].
+    pub fn waking_session_of(&self, turn: TaskId) -> Option<&SessionId> {
+        let sessions = self.shard.sessions();
+        let session = sessions.get(self.session_of(turn)?)?;
+        (session.current.is_some() && sessions.is_cold(&session.id)).then_some(&session.id)
     }
 
     /// The completed tasks whose journals still have values on disk.

@@ -1,30 +1,23 @@
-//! Reads of sessions, their state, and the outbox.
+//! Reads of sessions and the outbox.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_types::limits::INLINE_BYTES_MAX;
-use quorate_types::service::{Delivery, StateQuery, StreamId};
+use quorate_types::service::{Delivery, StreamId};
 use quorate_types::session::{
-    QueuedTurn, SessionId, SessionStatus, SessionView, StatePage, TURNS_MAX, TurnView,
+    QueuedTurn, SessionId, SessionStatus, SessionView, TURNS_MAX, TurnView,
 };
-use quorate_types::state_list::{is_segment, key_range};
 use quorate_types::workflow::{EntryKind, note};
-use quorate_types::{GroupId, Payload, RequestError, TaskId, cbor};
+use quorate_types::{GroupId, Payload, RequestError, TaskId};
 
 use crate::ledger::Ledger;
 use crate::shard::cold::PackRef;
-use crate::shard::journals::PAGE_BYTES_MAX;
 use crate::shard::sessions::Session;
 use crate::shard::streams::{Content, Stream};
 use crate::shard::task::Phase;
 
 /// The ended turns that a session shows, and the unfinished ones.
 const TURNS_SHOWN: usize = 50;
-/// The largest state that a lease carries, which spares most turns a request.
-const SMALL_STATE_BYTES: u64 = 16 << 10;
-const SMALL_STATE_KEYS: u32 = 64;
-/// The first page of a list is short, because many readers want only its last items.
-const LIST_PAGE_BYTES_MAX: usize = 64 << 10;
 
 impl Ledger {
     /// Whether a turn is its session's current one, and does not await this signal yet.
@@ -88,7 +81,7 @@ impl Ledger {
     /// The latest part on disk that has the end of a turn which [`Self::session`] would show.
     pub(crate) fn turns_on_disk(&self, id: &SessionId) -> Option<PackRef> {
         let runs = self.shard.streams().runs(&StreamId::Session(id.clone()), 0).rev();
-        let ends = runs.filter(|run| !matches!(run.content, Content::Data(_)));
+        let ends = runs.filter(|run| run.ends_turn());
         ends.take(TURNS_SHOWN).find_map(|run| Some(run.stub()?.place))
     }
 
@@ -103,7 +96,7 @@ impl Ledger {
         self.shard.sessions().get(id).map(|session| self.session_summary(session))
     }
 
-    fn session_stream(&self, id: &SessionId) -> Option<&Stream> {
+    pub(super) fn session_stream(&self, id: &SessionId) -> Option<&Stream> {
         self.shard.streams().get(&StreamId::Session(id.clone()))
     }
 
@@ -118,7 +111,7 @@ impl Ledger {
         view.created = self.display_time(session.created);
         view.active = self.display_time(session.active);
         view.idle_ms = Some(session.idle_ms).filter(|ms| *ms > 0);
-        view.events_ms = stream.and_then(Stream::retention_ms).unwrap_or(0);
+        view.events_ms = stream.and_then(|it| self.shard.streams().retention_ms(it)).unwrap_or(0);
         view.state_keys = session.state_keys;
         view.state_bytes = session.state_bytes;
         view.ended_turns = session.ended_turns;
@@ -160,74 +153,16 @@ impl Ledger {
         }
     }
 
-    /// Values of a session's state.
-    ///
-    /// # Errors
-    /// `NotFound` for an unknown session, and `Unavailable` if some of the values are on disk: see
-    /// [`crate::ColdRead`].
-    pub fn session_state(
-        &self,
-        id: &SessionId,
-        query: &StateQuery,
-    ) -> Result<StatePage, RequestError> {
-        if self.state_on_disk(id, query).is_some() {
-            return Err(RequestError::Unavailable("the state is still on disk".to_owned()));
-        }
-        self.state_in_memory(id, query).ok_or_else(|| id.not_found())
-    }
-
-    /// The first part on disk that may have values of a page.
-    pub(crate) fn state_on_disk(&self, id: &SessionId, query: &StateQuery) -> Option<PackRef> {
-        let stubs = self.shard.sessions().get(id)?.cold.iter();
-        let (StateQuery::Key(key) | StateQuery::After(key)) = query;
-        let (_key, last_segment) = key_range(key).into_inner();
-        let stub = stubs.filter(|stub| match query {
-            StateQuery::Key(_) => *stub.first <= *last_segment && *stub.last >= **key,
-            StateQuery::After(_) => *stub.last > **key,
-        });
-        let stub = stub.min_by_key(|stub| &stub.first)?;
-
-        // A full page ends before the parts that follow its last key.
-        let end = self.state_in_memory(id, query)?.cursor;
-        end.is_none_or(|end| *stub.first <= *end).then_some(stub.place)
-    }
-
-    fn state_in_memory(&self, id: &SessionId, query: &StateQuery) -> Option<StatePage> {
-        let sessions = self.shard.sessions();
-        let mut page = StatePage::default();
-        page.offset = self.shard.streams().resume_offset(self.session_stream(id)?);
-
-        match query {
-            StateQuery::Key(key) => {
-                fill(&mut page, sessions.segments(id, key), LIST_PAGE_BYTES_MAX);
-                page.values.extend(sessions.value(id, key).map(|it| (key.clone(), it.clone())));
-            }
-            StateQuery::After(after) => fill(&mut page, sessions.values(id, after), PAGE_BYTES_MAX),
-        }
-        Some(page)
-    }
-
     /// The session of a turn that is in memory.
     pub fn session_of(&self, turn: TaskId) -> Option<&SessionId> {
         self.shard.task(turn)?.spec.session()
     }
 
-    /// The whole state of a turn's session, if it is small. A worker node's copy has no sessions.
-    pub fn small_state(&self, turn: TaskId) -> Option<BTreeMap<String, Payload>> {
-        let session = self.shard.sessions().get(self.session_of(turn)?)?;
-        let is_large =
-            session.state_bytes > SMALL_STATE_BYTES || session.state_keys > SMALL_STATE_KEYS;
-        if is_large || !session.cold.is_empty() {
-            return None;
-        }
-        let values = self.shard.sessions().values(&session.id, "");
-        values
-            .map(|(key, value)| (!is_segment(key)).then(|| (key.to_owned(), value.clone())))
-            .collect()
-    }
-
     /// Checks that sessions of this shard and of one namespace have space for turns from a task.
     pub fn check_sends(&self, ids: &BTreeSet<SessionId>) -> Result<(), RequestError> {
+        if let Some(id) = ids.first() {
+            self.shard.streams().check_message(id.namespace(), &self.shard.kv)?;
+        }
         self.shard.sessions().check_message(self.shard.streams().session_memory())?;
         self.shard.sessions().check_sends(ids, &self.shard.kv)?;
         self.shard.tasks().check_workflow_capacity(1, self.shard.journals().open_bytes())
@@ -270,22 +205,5 @@ impl Ledger {
     /// The oldest messages for a shard, which is known to have those up to the number `after`.
     pub fn delivery(&self, to: GroupId, after: u64) -> Delivery {
         Delivery { from: self.group(), messages: self.shard.outbox().oldest(to, after) }
-    }
-}
-
-/// Adds values until the page has `bytes_max`, and sets the cursor if more follow.
-fn fill<'a>(
-    page: &mut StatePage,
-    values: impl Iterator<Item = (&'a str, &'a Payload)>,
-    bytes_max: usize,
-) {
-    let mut bytes = 0;
-    for (key, value) in values {
-        if bytes >= bytes_max {
-            page.cursor = page.values.keys().next_back().cloned();
-            return;
-        }
-        bytes += key.len() + cbor::length(value);
-        page.values.insert(key.to_owned(), value.clone());
     }
 }

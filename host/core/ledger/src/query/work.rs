@@ -11,7 +11,6 @@ use quorate_types::{AgentId, Requirements, TaskId, TaskState, Time};
 use super::served::{Offered, served};
 use crate::command::{AgentAdoption, LostAttempt};
 use crate::ledger::Ledger;
-use crate::shard::eviction::Eviction;
 use crate::shard::fairness::{Claims, FairOrder, Turn, Unkeyed};
 use crate::shard::schedules::Schedule;
 use crate::system::agents::Kind;
@@ -320,11 +319,6 @@ impl Ledger {
 
     /// The earliest time at which `Sweep` has work to do.
     pub fn next_due(&self) -> Option<Time> {
-        self.shard.next_due(self.time, Eviction::Earliest)
-    }
-
-    /// The same for `SweepByNamespace`.
-    pub fn next_due_by_namespace(&self) -> Option<Time> {
-        self.shard.next_due(self.time, Eviction::FromLargest)
+        self.shard.next_due(self.time)
     }
 }

@@ -83,6 +83,11 @@ impl Ledger {
         }
     }
 
+    /// Whether the memory for journals refuses the children of workflows, or even their steps.
+    pub fn lacks_journal_memory(&self) -> bool {
+        self.shard.tasks().check_workflow_capacity(0, self.shard.journals().open_bytes()).is_err()
+    }
+
     /// The task that spawned this one, if any.
     pub fn parent_of(&self, task: TaskId) -> Option<TaskId> {
         self.shard.journals().parent(task).map(|parent| parent.task)

@@ -4,26 +4,21 @@
 use std::sync::Arc;
 
 use quorate_types::quota::QuotaChange;
-use quorate_types::worker::AttemptEnd;
 use quorate_types::{Digest, RequestError, Time};
 
-use super::attempts::OnFull;
-use super::eviction::Eviction;
-use super::journals::{CancelKind, Notes, Space};
-use super::submit::{self, GraphKeys};
 use super::task::{Phase, Task};
-use super::{Lent, Shard, attempts, select, session_packs, turns};
-use crate::blob_uses::UseKind;
+use super::{Lent, Shard, attempts, select, session_packs, submit, turns};
+use crate::blob_uses::{UseKind, UseList};
 use crate::clock::{ApplyAt, CLOCK_STEP_MIN, CivilClock, ClockOffset};
-use crate::command::ShardOperation;
+use crate::command::{Retry, ShardOperation};
 use crate::outcome::{Events, Outcome, StepResult};
 
 impl Shard {
     /// Attributes the following references to blobs to an entry, or to none.
-    pub(crate) const fn note_blob_uses(&mut self, entry: Option<ApplyAt>) {
-        self.blobs.uses.set_applying(entry);
-        self.blobs.mention_uses.set_applying(entry);
-        self.kv.blob_refs.uses.set_applying(entry);
+    pub(crate) fn note_blob_uses(&mut self, entry: Option<ApplyAt>) {
+        for list in UseList::ALL {
+            self.blob_uses_mut(list).set_applying(entry);
+        }
     }
 
     /// Notes the references of a system command, which has no list of uses of its own.
@@ -43,12 +38,14 @@ impl Shard {
         operation: ShardOperation,
         events: &mut Events,
     ) -> Outcome {
+        self.sessions.rewrites.begin_entry(at.index);
         let first_event = events.len();
         let step = self.execute(at, operation, events);
 
         let Lent { cx, journals, .. } = &mut self.lend(at, events);
         journals.follow_up(cx, first_event);
         turns::follow_up(cx, journals, first_event);
+        journals.keep_dead_letters(cx);
         step.unwrap_or_else(Outcome::Rejected)
     }
 
@@ -60,16 +57,14 @@ impl Shard {
     ) -> StepResult {
         let Lent { cx, epochs, journals, schedules } = &mut self.lend(at, events);
         match operation {
-            ShardOperation::Submit(submissions) => Ok(submit::submit(cx, journals, submissions)),
-            ShardOperation::SubmitBatches(batches) => {
-                Ok(submit::submit_batches(cx, journals, batches, GraphKeys::Shared))
-            }
-            ShardOperation::SubmitTasks(batches) => {
-                Ok(submit::submit_batches(cx, journals, batches, GraphKeys::Exclusive))
+            ShardOperation::SubmitTasks(batches, graph_keys) => {
+                Ok(submit::submit_batches(cx, journals, batches, graph_keys))
             }
             ShardOperation::SubmitGraph(tasks) => journals.submit_graph(cx, tasks),
 
-            ShardOperation::Assign(assignments) => Ok(attempts::assign(cx, epochs, assignments)),
+            ShardOperation::Assign(assignments) => {
+                Ok(attempts::assign(cx, epochs, journals, assignments))
+            }
             ShardOperation::AssignIf(predicted, assignments) => {
                 // The leader assigned on the state that it predicted after the commands that precede
                 // this one in its entry. Any other state could give the same ids to other tasks.
@@ -77,27 +72,14 @@ impl Shard {
                     let reason = "the tasks differ from the prediction".to_owned();
                     return Err(RequestError::Conflict(reason));
                 }
-                let Lent { cx, epochs, .. } = &mut self.lend(at, events);
-                Ok(attempts::assign(cx, epochs, assignments))
+                let Lent { cx, epochs, journals, .. } = &mut self.lend(at, events);
+                Ok(attempts::assign(cx, epochs, journals, assignments))
             }
-            ShardOperation::Finish { namespace, attempts } => {
-                Ok(attempts::finish_all(cx, journals, namespace.as_deref(), attempts, OnFull::Fail))
+            ShardOperation::Finish { namespace, attempts, on_full } => {
+                Ok(attempts::finish_all(cx, journals, namespace.as_deref(), attempts, on_full))
             }
-            ShardOperation::FinishOrDefer { namespace, attempts } => Ok(attempts::finish_all(
-                cx,
-                journals,
-                namespace.as_deref(),
-                attempts,
-                OnFull::Defer,
-            )),
-            ShardOperation::FinishOne(end, plan) => {
-                attempts::finish(cx, journals, None, end, plan, OnFull::Fail)
-                    .map(|()| Outcome::Done)
-            }
-            ShardOperation::CompleteOrDefer(task, token, result) => {
-                let end = AttemptEnd::new(task, token, Ok(result));
-                attempts::finish(cx, journals, None, end, None, OnFull::Defer)
-                    .map(|()| Outcome::Done)
+            ShardOperation::FinishOne(end, plan, on_full) => {
+                attempts::finish(cx, journals, None, end, plan, on_full).map(|()| Outcome::Done)
             }
             ShardOperation::Revoke(revocations) => {
                 Ok(attempts::revoke_all(cx, journals, revocations))
@@ -118,21 +100,9 @@ impl Shard {
                 Ok(Outcome::Done)
             }
 
-            ShardOperation::WriteJournal(write) => {
-                journals.write(cx, write, Notes::Refused, Space::Legacy)
-            }
-            ShardOperation::WriteWithNotes(write) => {
-                journals.write(cx, write, Notes::Accepted, Space::Legacy)
-            }
-            ShardOperation::WriteWithAncestors(write) => {
-                journals.write_with_ancestors(cx, write, Space::Usual)
-            }
-            ShardOperation::WriteWhileLeaving(write) => {
-                journals.write_with_ancestors(cx, write, Space::Leaving)
-            }
-            ShardOperation::SkipTime(namespace, ms) => journals.skip_time(cx, &namespace, ms, &[]),
-            ShardOperation::SkipTimeWithTurns(namespace, ms) => {
-                turns::skip_time(cx, journals, &namespace, ms)
+            ShardOperation::WriteJournal(write, rules) => journals.write(cx, write, rules),
+            ShardOperation::SkipTime { namespace, ms, includes_turns } => {
+                turns::skip_time(cx, journals, &namespace, ms, includes_turns)
             }
             ShardOperation::Signal(signal) => journals.signal(cx, signal),
             ShardOperation::Schedule(command) => {
@@ -152,6 +122,10 @@ impl Shard {
                 self.sessions.use_disk();
                 Ok(Outcome::Done)
             }
+            ShardOperation::KeepEvents => {
+                self.streams.keep_events();
+                Ok(Outcome::Done)
+            }
             ShardOperation::AdoptSessionPack(pack) => {
                 session_packs::adopt(cx, journals, pack);
                 Ok(Outcome::Done)
@@ -162,11 +136,8 @@ impl Shard {
             }
 
             ShardOperation::Cancel(task) => select::cancel(cx, journals, task),
-            ShardOperation::CancelTasks(selector, grace_ms) => {
-                select::cancel_tasks(cx, journals, &selector, grace_ms, CancelKind::Legacy)
-            }
-            ShardOperation::CancelWithOutcome(selector, grace_ms) => {
-                select::cancel_tasks(cx, journals, &selector, grace_ms, CancelKind::Graceful)
+            ShardOperation::CancelTasks(selector, grace_ms, kind) => {
+                select::cancel_tasks(cx, journals, &selector, grace_ms, kind)
             }
             ShardOperation::StopTurn(id, turn, pauses) => {
                 turns::stop(cx, journals, &id, turn, pauses)
@@ -175,6 +146,15 @@ impl Shard {
             ShardOperation::RetryTasks(selector) => select::retry_tasks(cx, journals, &selector),
             ShardOperation::RetryFrom(task, entry) => {
                 select::retry_from(cx, journals, task, &entry)
+            }
+            ShardOperation::RetryArchived(records, retry) => {
+                if matches!(retry, Retry::Listed { .. }) && !records.sources.is_empty() {
+                    cx.tasks().check_return_capacity(journals.open_bytes())?;
+                }
+                self.take_back(at, records)?;
+
+                let Lent { cx, journals, .. } = &mut self.lend(at, events);
+                select::retry(cx, journals, retry)
             }
             ShardOperation::RemoveTasks(selector) => {
                 let (tasks, next) = select::select_removed(cx.listing(), &selector)?;
@@ -188,10 +168,13 @@ impl Shard {
                 Ok(self.remove_listed(at, tasks, state, next, events))
             }
 
-            ShardOperation::Sweep => Ok(self.sweep(at, Eviction::Earliest, events)),
-            ShardOperation::SweepByNamespace => Ok(self.sweep(at, Eviction::FromLargest, events)),
-            ShardOperation::ArchiveWithFilter(pack, tasks, filter) => {
+            ShardOperation::Sweep(eviction) => Ok(self.sweep(at, eviction, events)),
+            ShardOperation::Archive(pack, tasks, filter) => {
                 Ok(self.archive_tasks(at, pack, tasks, filter, events))
+            }
+            ShardOperation::KeepDeadLetters => {
+                self.tasks.keep_dead_letters();
+                Ok(Outcome::Done)
             }
             ShardOperation::TrimArchive(tasks_max) => Ok(self.trim_archive(at.now, tasks_max)),
 
@@ -208,6 +191,11 @@ impl Shard {
                 Ok(self.kv.apply(at, vec![request], self.blobs.bytes()))
             }
             ShardOperation::KvExpire(leases) => Ok(self.kv.expire(at, &leases)),
+            ShardOperation::ChangeBlobRights(change) => self.blob_rights.change(at.now, change),
+            ShardOperation::ChangeAttachments(change) => {
+                self.attachments.change(change);
+                Ok(Outcome::Done)
+            }
             ShardOperation::RecordBlobs(blobs) => {
                 for (blob, size) in blobs {
                     self.kv.blob_refs.record(blob, size);

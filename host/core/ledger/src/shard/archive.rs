@@ -1,4 +1,4 @@
-//! The archive: completed tasks whose records have moved from memory into blobs.
+//! The archive: finished tasks whose records have moved from memory into blobs.
 //!
 //! The leader writes the records of up to a thousand tasks of one namespace into a blob, a *pack*.
 //! Once the pack is durable, it proposes `Archive`, and every replica drops those records. The
@@ -6,8 +6,10 @@
 //! submission finds each task. Applying an entry therefore never reads a disk.
 //!
 //! A read loads the records that it needs into a private copy of the state, and then runs as if
-//! they had never left. Dead letters and cancelled tasks stay in memory, because they can be
-//! retried. A pack expires as a whole, with the last of its tasks.
+//! they had never left. A pack of completed tasks expires as a whole, with the last of them.
+//!
+//! Kept tasks, such as dead letters, have packs of their own, which neither expire nor are evicted.
+//! A retry is the only command that changes such a task, and it carries the records.
 
 mod filter;
 mod prefixes;
@@ -19,7 +21,7 @@ use std::sync::Arc;
 
 use quorate_types::doctor::Evictions;
 use quorate_types::service::PackRewrite;
-use quorate_types::{Digest, Faults, Payload, RequestError, TaskId, Time};
+use quorate_types::{Digest, Faults, Payload, RequestError, TaskId, TaskState, Time};
 
 pub(crate) use self::filter::{PackFilter, Terms};
 pub(crate) use self::stubs::Fingerprint;
@@ -30,10 +32,15 @@ use super::queues::Queues;
 use super::shares::Measure;
 use super::task::Task;
 
-/// The answer to a command that needs the record of an archived task. An idempotency key stores
-/// this text, so it cannot be reworded.
-pub(crate) fn refusal_of_archived(id: TaskId) -> RequestError {
-    RequestError::Conflict(format!("task {id} has already ended: completed"))
+/// The refusal of a change to a finished task, and of any command that needs an archived record. An
+/// idempotency key stores this text, so it cannot be reworded.
+pub(crate) fn has_ended(id: TaskId, state: TaskState) -> RequestError {
+    RequestError::Conflict(format!("task {id} has already ended: {state}"))
+}
+
+/// The answer to a retry that lacks its task's record. No idempotency key stores a `Busy`.
+pub(crate) fn retry_of_archived() -> RequestError {
+    RequestError::Busy { what: "the archive".to_owned(), retry_after_ms: 50 }
 }
 
 /// A task that is about to leave memory, with what its pack must know of its journal.
@@ -53,11 +60,18 @@ fn count_pack(pack: &Pack, present: bool, blobs: &mut Blobs, queues: &mut Queues
         blobs.count(*blob, present);
     }
     for part in &pack.members {
-        queues.count_archived(&pack.namespace, &part.queue, part.len(), present);
+        queues.count_archived(&pack.namespace, &part.queue, part.state, part.len(), present);
     }
 }
 
 impl Archive {
+    /// The namespaces whose archived tasks have the blob as a value.
+    pub(crate) fn holders(&self, blob: Digest) -> impl Iterator<Item = &str> {
+        let packs = self.packs().values();
+        let holding = packs.filter(move |pack| pack.blobs.binary_search(&blob).is_ok());
+        holding.map(|pack| pack.namespace.as_str())
+    }
+
     /// Describes the next pack, which holds these tasks of one namespace.
     pub(super) fn describe(
         &self,
@@ -83,8 +97,11 @@ impl Archive {
             number: self.next_number(),
             digest,
             namespace,
-            expires: tasks().filter_map(Task::expires).max().unwrap_or(now),
-            members: table::members(tasks().map(|task| (task.spec.queue.as_str(), task.id))),
+            expires: tasks()
+                .map(|task| task.expires().unwrap_or(table::NEVER))
+                .max()
+                .unwrap_or(now),
+            members: table::members(tasks().map(|task| (&*task.spec.queue, task.state(), task.id))),
             has_workflows: leaving.iter().any(|one| one.has_workflow),
             blobs: blobs.collect::<BTreeSet<_>>().into_iter().collect(),
             keys,
@@ -122,9 +139,9 @@ impl Archive {
     ) {
         let packs = tasks.iter().filter_map(|id| self.pack_of(*id));
         let packs: BTreeMap<_, _> = packs.map(|pack| (pack.number, Arc::clone(pack))).collect();
-        let removed = BTreeSet::from_iter(tasks);
+        let removed = BTreeSet::from_iter(tasks.iter().copied());
         for (number, pack) in packs {
-            let members = table::members(pack.tasks().filter(|(_queue, id)| !removed.contains(id)));
+            let members = pack.members_without(&removed);
             if members.is_empty() {
                 self.drop_pack(number, blobs, queues);
             } else {

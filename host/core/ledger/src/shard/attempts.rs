@@ -14,4 +14,4 @@ mod report;
 pub(super) use self::assign::assign;
 pub(super) use self::loss::{adopt_agents, revoke, revoke_all};
 pub(super) use self::pause::{pause, resume};
-pub(super) use self::report::{OnFull, defer, finish, finish_all};
+pub(super) use self::report::{defer, finish, finish_all};

@@ -15,15 +15,15 @@ use super::transition::Transition;
 use crate::blob_uses::{BlobUses, UseKind};
 use crate::caps::BlobBytes;
 use crate::maps::count_down;
-use crate::mentions::{count_mentions, mentions};
+use crate::mentions::{Mentions, mentions};
 
-/// A namespace, a blob and its size. With the size in the key, the sums do not depend on the order
+/// A blob, a namespace and a size. With the size in the key, the sums do not depend on the order
 /// of references that disagree about it.
-type Use = (Arc<str>, Digest, u64);
+type Use = (Digest, Arc<str>, u64);
 
 fn use_of(namespace: &str, payload: &Payload) -> Option<Use> {
     let Payload::Blob { digest, size } = payload else { return None };
-    Some((namespace.into(), *digest, *size))
+    Some((*digest, namespace.into(), *size))
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(crate) struct Blobs {
     counts: OrdMap<Digest, u64>,
     pub(crate) uses: BlobUses,
     /// The digests in inline values, whose limits bound the size.
-    mentions: OrdMap<Digest, u64>,
+    mentions: Mentions<Arc<str>>,
     /// Apart from `uses`, so that a flood of checksums cannot displace those.
     pub(crate) mention_uses: BlobUses,
     /// The references that state a size, which those of packs and attestations do not.
@@ -51,12 +51,15 @@ pub(super) struct JournalBlobs<'a> {
 
 impl JournalBlobs<'_> {
     pub(super) fn count(&mut self, owner: TaskId, value: &Payload, present: bool) {
-        let namespace = match value {
-            Payload::Blob { .. } => self.tasks.get(owner).map_or("", |task| &task.spec.namespace),
-            // Mentions count towards no namespace, which saves the lookup.
-            Payload::Inline(_) => "",
-        };
-        self.blobs.count_payload(namespace, value, present);
+        let tasks = self.tasks;
+        let namespace = || tasks.get(owner).map_or("", |task| &task.spec.namespace);
+        match value {
+            Payload::Blob { .. } => self.blobs.count_payload(namespace(), value, present),
+            // Most values mention nothing, which saves the lookup.
+            Payload::Inline(bytes) => {
+                self.blobs.mentions.count(bytes, present, || namespace().into());
+            }
+        }
     }
 }
 
@@ -66,7 +69,19 @@ impl Blobs {
     }
 
     pub(crate) const fn mentions(&self) -> &OrdMap<Digest, u64> {
-        &self.mentions
+        self.mentions.counts()
+    }
+
+    /// The namespaces whose inline values mention the digest.
+    pub(crate) fn mentioners(&self, digest: Digest) -> impl Iterator<Item = &str> {
+        self.mentions.sources(digest).map(|namespace| &**namespace)
+    }
+
+    /// The namespaces that have the blob as a value in memory.
+    pub(crate) fn holders(&self, blob: Digest) -> impl Iterator<Item = &str> {
+        let first: Use = (blob, "".into(), 0);
+        let later = self.by_namespace.range(first..).map(|(key, _count)| key);
+        later.take_while(move |key| key.0 == blob).map(|key| &*key.1)
     }
 
     pub(crate) const fn bytes(&self) -> &BlobBytes {
@@ -89,7 +104,7 @@ impl Blobs {
             self.by_namespace.get(blob) == Some(count) && !added.contains(blob)
         });
 
-        let size = |(_namespace, _digest, size): &Use| *size;
+        let size = |(_digest, _namespace, size): &Use| *size;
         let new = added.iter().filter(|blob| !self.by_namespace.contains_key(*blob));
         new.map(size).fold(0, u64::saturating_add).saturating_sub(dropped.keys().map(size).sum())
     }
@@ -142,10 +157,10 @@ impl Blobs {
 
     fn count_payload(&mut self, namespace: &str, payload: &Payload, present: bool) {
         if let Payload::Inline(bytes) = payload {
-            count_mentions(&mut self.mentions, bytes, present);
+            self.mentions.count(bytes, present, || namespace.into());
         }
 
-        let Some(blob @ (_, digest, size)) = use_of(namespace, payload) else { return };
+        let Some(blob @ (digest, _, size)) = use_of(namespace, payload) else { return };
         self.count(digest, present);
 
         let was_used = self.by_namespace.contains_key(&blob);

@@ -4,10 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_types::run::CancelOutcome;
 use quorate_types::session::{SessionId, SessionSettings, TURNS_MAX};
 use quorate_types::task_event::NewEvent;
 use quorate_types::{
-    Faults, Payload, RequestError, Submission, TaskDefinition, TaskId, TaskState, Token,
+    Faults, Payload, RequestError, Submission, TaskId, TaskSpec, TaskState, Token,
 };
 
 use super::archive::Archive;
@@ -66,11 +67,7 @@ impl Ctx<'_> {
     }
 
     /// Checks that the deadline has not passed and that the quotas and the queue have capacity.
-    pub(super) fn admit(
-        &self,
-        spec: &TaskDefinition,
-        journal_bytes: u64,
-    ) -> Result<(), RequestError> {
+    pub(super) fn admit(&self, spec: &TaskSpec, journal_bytes: u64) -> Result<(), RequestError> {
         let now = self.at.civil;
         if spec.deadline.is_some_and(|deadline| deadline <= now) {
             return Err(RequestError::Invalid(format!(
@@ -80,11 +77,12 @@ impl Ctx<'_> {
 
         if let Some(id) = SessionId::of(spec) {
             self.store.sessions().check_turn(&id, TURNS_MAX, self.kv)?;
+            self.streams.check_message(id.namespace(), self.kv)?;
             self.store.sessions().check_message(self.streams.session_memory())?;
         }
         self.store.limiter().check_waiting(spec)?;
         self.check_blob_cap(&spec.namespace, [&spec.input], [])?;
-        self.tasks().check_capacity(journal_bytes)
+        self.tasks().check_submission(&spec.namespace, journal_bytes)
     }
 
     /// Checks that a namespace may store these payloads in place of others.
@@ -158,8 +156,15 @@ impl Ctx<'_> {
     ) {
         // The handler must learn of a graceful cancel while its grace period lasts.
         let is_urgent = matches!(stage, Phase::Retrying { .. }) && task.has_missed_cancel();
-        task.progress_mut().stage =
-            if is_urgent { Phase::Retrying { at: self.at.now } } else { stage };
+        task.progress_mut().stage = if task.is_cancel_tentative() {
+            // The attempt has shown no step, so another one would only repeat a plain task.
+            task.end_cancel(CancelOutcome::Aborted);
+            Phase::Cancelled { at: self.at.now }
+        } else if is_urgent {
+            Phase::Retrying { at: self.at.now }
+        } else {
+            stage
+        };
         if lease.attester.is_some() {
             task.derive_wanted();
         }
@@ -204,6 +209,7 @@ impl Ctx<'_> {
 
         let recovery = task.recovery_mut();
         recovery.losses = 0;
+        recovery.is_kept = false;
         recovery.retried = Some(self.at.now);
         task.derive_wanted();
 

@@ -26,11 +26,22 @@ pub(crate) struct ShardCounters {
     /// Absent until the first eviction at feature level 22. Its time is a ledger time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) evictions: Option<Arc<Evictions>>,
+    /// Absent below feature level 28.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) keeps_dead_letters: bool,
 }
 
 impl Canonical for ShardCounters {
     fn write(&self, out: &mut HashWriter) {
-        let Self { tasks, token, completions, adopted_from, limits, ref evictions } = *self;
+        let Self {
+            tasks,
+            token,
+            completions,
+            adopted_from,
+            limits,
+            ref evictions,
+            keeps_dead_letters,
+        } = *self;
         (tasks, token).write(out);
         (completions, adopted_from).write(out);
         // Absent limits add nothing, so the digest matches that of older feature levels.
@@ -39,6 +50,9 @@ impl Canonical for ShardCounters {
         }
         if let Some(evictions) = evictions {
             evictions.write(out);
+        }
+        if keeps_dead_letters {
+            "keeps-dead-letters".write(out);
         }
     }
 }

@@ -5,16 +5,8 @@ use quorate_types::TaskId;
 use super::journals::Journals;
 use super::shares::Measure;
 use super::tasks::Tasks;
+use crate::command::Eviction;
 use crate::stores::{Store, Usage};
-
-/// The finished task that goes first when there are too many.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Eviction {
-    /// The one whose retention ends first. This is the rule below feature level 22.
-    Earliest,
-    /// The same, within the namespace that has the most.
-    FromLargest,
-}
 
 pub(crate) fn finished_usage(tasks: &Tasks, journals: &Journals) -> [Usage; 3] {
     let limits = tasks.fixed_limits();

@@ -10,8 +10,11 @@
 mod cancel;
 mod cascade;
 mod cold;
+mod compensation;
 mod graph;
+mod kept;
 pub(crate) mod large_values;
+mod last_wait;
 mod notes;
 mod read;
 mod records;
@@ -25,11 +28,10 @@ mod skip;
 mod space;
 mod table;
 mod write;
+mod write_checks;
 
-pub(super) use self::cancel::CancelKind;
 pub(crate) use self::cold::value_checksum;
-pub(super) use self::notes::Notes;
+pub(crate) use self::kept::{check_kept, kept_usage};
 pub(crate) use self::read::PAGE_BYTES_MAX;
 pub(crate) use self::records::{Entry, Record};
-pub(super) use self::space::Space;
 pub(crate) use self::table::Journals;

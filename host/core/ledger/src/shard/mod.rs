@@ -11,9 +11,11 @@
 //! | `streams` | The stored events of tasks and sessions |
 //! | `outbox` | The turns that are on their way to other shards |
 //! | `epochs` | The adopted agent incarnations and policy epochs |
-//! | `archive` | The references to packs of completed tasks |
+//! | `archive` | The references to packs of finished tasks |
 //! | `journals` | The journals, waits and children of workflows |
 //! | `schedules` | The schedules |
+//! | `blob_rights` | The owners of uploads, and the namespaces that are barred from blobs |
+//! | `attachments` | The attachments that are known to be blobs |
 //!
 //! Sessions and streams also have stubs for their `cold` data, which `session_packs` moves to disk.
 //!
@@ -27,7 +29,9 @@
 
 mod apply;
 pub(crate) mod archive;
+mod attachments;
 mod attempts;
+mod blob_rights;
 mod blobs;
 pub(crate) mod cold;
 mod context;
@@ -38,7 +42,7 @@ pub(crate) mod fairness;
 mod hint;
 pub(crate) mod journals;
 mod leases;
-mod listing;
+pub(crate) mod listing;
 pub(crate) mod outbox;
 pub(crate) mod packs;
 mod queues;
@@ -65,6 +69,8 @@ use std::sync::Arc;
 use quorate_types::{Digest, Faults, GroupId, ShardLayout, TaskId};
 
 use self::archive::Archive;
+use self::attachments::Attachments;
+use self::blob_rights::BlobRights;
 use self::blobs::Blobs;
 use self::context::Ctx;
 use self::counters::ShardCounters;
@@ -82,6 +88,7 @@ use self::store::TaskStore;
 use self::streams::Streams;
 use self::task::Task;
 use self::tasks::{TaskCounters, Tasks};
+use crate::blob_uses::{BlobUses, UseList};
 use crate::clock::{ApplyAt, CivilClock};
 use crate::kv::Kv;
 use crate::limits::Limits;
@@ -103,6 +110,8 @@ pub(crate) struct Shard {
     archive: Archive,
     journals: Journals,
     schedules: Schedules,
+    blob_rights: BlobRights,
+    attachments: Attachments,
     specs: SpecCache,
     /// The whole group's clock. It is here because the order of the indexes depends on it.
     clock: CivilClock,
@@ -136,6 +145,8 @@ impl Shard {
             archive: Archive::default(),
             journals: Journals::default(),
             schedules: Schedules::default(),
+            blob_rights: BlobRights::default(),
+            attachments: Attachments::default(),
             specs: SpecCache::default(),
             clock: CivilClock::default(),
             kv: Kv::of(number, faults),
@@ -170,6 +181,8 @@ impl Shard {
             archive,
             journals,
             schedules,
+            blob_rights: _,
+            attachments: _,
             specs,
             clock,
             kv,
@@ -208,8 +221,32 @@ impl Shard {
         &self.leases
     }
 
+    pub(crate) const fn blob_uses(&self, list: UseList) -> &BlobUses {
+        match list {
+            UseList::Values => &self.blobs.uses,
+            UseList::Mentions => &self.blobs.mention_uses,
+            UseList::Keys => &self.kv.blob_refs.uses,
+        }
+    }
+
+    const fn blob_uses_mut(&mut self, list: UseList) -> &mut BlobUses {
+        match list {
+            UseList::Values => &mut self.blobs.uses,
+            UseList::Mentions => &mut self.blobs.mention_uses,
+            UseList::Keys => &mut self.kv.blob_refs.uses,
+        }
+    }
+
     pub(crate) const fn blobs(&self) -> &Blobs {
         &self.blobs
+    }
+
+    pub(crate) const fn blob_rights(&self) -> &BlobRights {
+        &self.blob_rights
+    }
+
+    pub(crate) const fn attachments(&self) -> &Attachments {
+        &self.attachments
     }
 
     pub(crate) const fn fairness(&self) -> &Fairness {
@@ -268,7 +305,7 @@ impl Shard {
 /// Digests.
 impl Shard {
     pub(crate) fn counters(&self) -> ShardCounters {
-        let TaskCounters { submitted, completions, limits, evictions } =
+        let TaskCounters { submitted, completions, limits, evictions, keeps_dead_letters } =
             self.tasks.counters().clone();
         ShardCounters {
             tasks: submitted,
@@ -277,6 +314,7 @@ impl Shard {
             adopted_from: self.epochs.adopted_from(),
             limits,
             evictions,
+            keeps_dead_letters,
         }
     }
 
@@ -303,6 +341,8 @@ impl Shard {
         sum.merge(self.sessions.sum());
         sum.merge(self.streams.sum());
         sum.merge(self.outbox.sum());
+        sum.merge(self.blob_rights.sum());
+        sum.merge(self.attachments.sum());
         sum.merge(self.kv.sum());
         sum
     }
@@ -319,6 +359,8 @@ impl Shard {
         sum.merge(self.sessions.recompute_sum());
         sum.merge(self.streams.recompute_sum());
         sum.merge(self.outbox.recompute_sum());
+        sum.merge(self.blob_rights.recompute_sum());
+        sum.merge(self.attachments.recompute_sum());
         sum.merge(self.kv.recompute_sum());
         sum
     }

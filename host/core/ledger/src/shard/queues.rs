@@ -11,7 +11,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use quorate_types::queue::ScopedName;
-use quorate_types::{RequestError, Requirements, TaskId, Time};
+use quorate_types::{RequestError, Requirements, TaskId, TaskState, Time};
 
 use self::totals::QueueTable;
 use super::task::Task;
@@ -210,15 +210,16 @@ impl Queues {
         }
     }
 
-    /// Adds archived tasks to a queue's completed ones, or removes them.
+    /// Adds archived tasks to a queue's totals, or removes them.
     pub(super) fn count_archived(
         &mut self,
         namespace: &str,
         name: &str,
+        state: TaskState,
         tasks: u64,
         present: bool,
     ) {
-        self.by_queue.count_archived(namespace, name, tasks, present);
+        self.by_queue.count_archived(namespace, name, state, tasks, present);
     }
 
     /// Moves delayed tasks that are due by `now` to their ready queues.

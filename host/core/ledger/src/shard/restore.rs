@@ -5,15 +5,17 @@ use std::sync::Arc;
 
 use super::blobs::JournalBlobs;
 use super::sessions::Values;
-use quorate_types::feature_level::FEATURE_LEVEL_STREAMS;
+use crate::feature_level::FEATURE_LEVEL_STREAMS;
 use quorate_types::queue::ScopedName;
-use quorate_types::{Digest, TaskDefinition, TaskId};
+use quorate_types::{Digest, TaskId, TaskSpec, TaskState};
 
 use super::archive::Pack;
+use super::blob_rights::RightsRecord;
 use super::counters::ShardCounters;
 use super::epochs::{AdoptedAgent, AdoptedPolicy, EpochCount};
 use super::fairness::QuotaRecord;
 use super::journals::Record;
+use super::listing::Listing;
 use super::outbox::OutboxRecord;
 use super::packs::{self, PackError};
 use super::schedules::Schedule;
@@ -24,18 +26,28 @@ use super::streams::StreamRecord;
 use super::task::Task;
 use super::tasks::TaskCounters;
 use super::{Lent, Shard, attempts, turns};
+use crate::blob_uses::StoredUses;
 use crate::clock::ApplyAt;
 use crate::command::Revocation;
 
 /// The records of a snapshot.
 impl Shard {
     pub(crate) fn restore_counters(&mut self, counters: ShardCounters) {
-        let ShardCounters { tasks, token, completions, adopted_from, limits, evictions } = counters;
+        let ShardCounters {
+            tasks,
+            token,
+            completions,
+            adopted_from,
+            limits,
+            evictions,
+            keeps_dead_letters,
+        } = counters;
         self.tasks.restore_counters(TaskCounters {
             submitted: tasks,
             completions,
             limits,
             evictions,
+            keeps_dead_letters,
         });
         self.leases.restore_token(token);
         self.epochs.restore_adopted_from(adopted_from);
@@ -54,7 +66,7 @@ impl Shard {
     }
 
     /// Like [`Self::restore_task`], and shares the task's strings with others of its kind.
-    pub(crate) fn restore_stored_task(&mut self, stored: StoredTask<'_, TaskDefinition>) -> bool {
+    pub(crate) fn restore_stored_task(&mut self, stored: StoredTask<'_, TaskSpec>) -> bool {
         let task = stored.into_task(&mut self.specs);
         self.restore_task(task)
     }
@@ -100,6 +112,23 @@ impl Shard {
         self.outbox.insert(record, &mut self.blobs);
     }
 
+    pub(crate) fn restore_blob_rights(&mut self, record: Arc<RightsRecord>) {
+        self.blob_rights.insert(record);
+    }
+
+    pub(crate) fn restore_attachment(&mut self, blob: Digest) {
+        self.attachments.insert(blob);
+    }
+
+    /// Returns false if the record is corrupt.
+    pub(crate) fn restore_blob_uses(&mut self, stored: StoredUses) -> bool {
+        let Some(uses) = stored.verify() else { return false };
+        for (list, used) in uses {
+            self.blob_uses_mut(list).restore(used);
+        }
+        true
+    }
+
     pub(crate) fn restore_pack(&mut self, pack: Arc<Pack>) {
         self.archive.store_pack(pack, &mut self.blobs, &mut self.queues);
     }
@@ -121,11 +150,8 @@ impl Shard {
     ) -> Result<usize, PackError> {
         let (records, bytes) = packs::read(content, tasks, &mut self.specs)?;
 
-        self.archive.remove_tasks(tasks, &mut self.blobs, &mut self.queues);
-        for (task, workflow) in records {
-            self.store().put(task);
-            workflow.into_iter().for_each(|record| self.restore_workflow_record(record));
-        }
+        tasks.iter().for_each(|task| self.archive.mark_loaded(*task));
+        self.insert_archived(records);
         Ok(bytes)
     }
 
@@ -134,6 +160,9 @@ impl Shard {
         match part {
             PartContent::State(id, values) => {
                 self.sessions.thaw(&id, values, &mut self.blobs, &mut self.kv);
+            }
+            PartContent::Key(id, values) => {
+                self.sessions.load_key(&id, values, &mut self.blobs, &mut self.kv);
             }
             PartContent::Events(runs) => self.streams.thaw(runs),
             PartContent::Value(_) => unreachable!("a journal's value is no part of a session"),
@@ -170,8 +199,10 @@ impl Shard {
         turns::follow_up(cx, journals, 0);
 
         if feature_level >= FEATURE_LEVEL_STREAMS {
-            // A task that is not in memory is archived, and so has completed.
-            let is_completed = |id| self.tasks.get(id).is_none_or(|task| task.result().is_some());
+            // A completed task's stream may outlast its pack.
+            let listing = Listing { tasks: &self.tasks, archive: &self.archive };
+            let is_completed =
+                |id| listing.state_of(id).ok().is_none_or(|state| state == TaskState::Completed);
             self.streams.reset_generation(is_completed);
         }
         self.epochs.reset_generation();

@@ -1,8 +1,9 @@
 //! Orders the ways in which tasks leave memory: a sweep, an operator's removal, and the archive.
 //!
 //! A sweep dead-letters tasks past their deadline or queue timeout, and purges finished tasks after
-//! their retention, or sooner if there are too many. It also fires the timers of workflows,
-//! sessions and streams. The leader proposes the sweep, and ledger time decides what is due.
+//! their retention, or sooner if there are too many. It spares those that are kept. It also fires the
+//! timers of workflows, sessions and streams. The leader proposes the sweep, and ledger time decides
+//! what is due.
 
 use std::sync::Arc;
 
@@ -11,15 +12,16 @@ use bytes::Bytes;
 use quorate_types::doctor::Evictions;
 use quorate_types::recovery::TasksChanged;
 use quorate_types::service::{Erasure, StreamId};
-use quorate_types::{Digest, TaskId, TaskState, Time};
+use quorate_types::{Digest, RequestError, TaskId, TaskState, Time};
 
 use super::archive::PackFilter;
-use super::eviction::{Eviction, excess};
-use super::packs::{self, Drafts};
+use super::eviction::excess;
+use super::packs::{self, Drafts, Packed};
 use super::task::Phase;
 use super::{Lent, Shard, session_packs, turns};
-use crate::blob_uses::UseKind;
+use crate::blob_uses::{UseKind, UseList};
 use crate::clock::ApplyAt;
+use crate::command::{Eviction, Unarchived};
 use crate::limits::SWEEP_MAX;
 use crate::outcome::{Events, Outcome};
 
@@ -43,6 +45,11 @@ impl Shard {
             } else if let Some(changed) = self.fire_timer(at, events) {
                 records += changed;
             } else if let Some(id) = self.next_purged(now, rule) {
+                let Lent { cx, journals, .. } = &mut self.lend(at, events);
+                if journals.keep_if_needed(cx, id) {
+                    records += 1;
+                    continue;
+                }
                 if rule == Eviction::FromLargest {
                     self.count_if_early(now, id);
                 }
@@ -67,10 +74,11 @@ impl Shard {
     }
 
     /// The earliest time at which a sweep has work to do.
-    pub(crate) fn next_due(&self, now: Time, rule: Eviction) -> Option<Time> {
+    pub(crate) fn next_due(&self, now: Time) -> Option<Time> {
         let times = [
             self.tasks.next_due(),
-            excess(&self.tasks, &self.journals, rule).map(|_task| now),
+            self.tasks.next_to_keep().map(|_task| now),
+            excess(&self.tasks, &self.journals, Eviction::FromLargest).map(|_task| now),
             self.archive.next_due(),
             self.journals.next_due(now),
             self.fairness.next_due(),
@@ -150,7 +158,8 @@ impl Shard {
     }
 
     pub(crate) fn draft_packs(&self, memory_max: u64) -> Drafts {
-        packs::draft_packs(&self.tasks, &self.journals, &self.kv.caps, &self.faults, memory_max)
+        let Self { tasks, journals, sessions, kv, faults, .. } = self;
+        packs::draft_packs(tasks, journals, sessions, &kv.caps, faults, memory_max)
     }
 
     /// Replaces tasks by a reference to their pack. Skips those that have changed or gone since the
@@ -166,7 +175,7 @@ impl Shard {
         // Even if the pack is not needed after all, no later entry will refer to it.
         self.blobs.uses.note(digest, UseKind::Opaque);
 
-        let mut tasks = packs::unchanged(listed, &self.tasks, &self.journals);
+        let mut tasks = packs::unchanged(listed, &self.tasks, &self.journals, &self.sessions);
         let Some(namespace) = tasks.first().map(|task| task.spec.namespace.clone()) else {
             return Outcome::Done;
         };
@@ -192,6 +201,42 @@ impl Shard {
         Outcome::Done
     }
 
+    /// Brings kept tasks back for a retry. Skips those that have left their pack since it was read.
+    pub(super) fn take_back(
+        &mut self,
+        at: ApplyAt,
+        records: Unarchived,
+    ) -> Result<(), RequestError> {
+        let Unarchived { content, sources } = records;
+        let is_current = |(id, source): &(TaskId, Digest)| {
+            self.archive.pack_of(*id).is_some_and(|pack| pack.digest == *source)
+        };
+        let tasks: Vec<_> = sources.into_iter().filter(is_current).map(|(id, _pack)| id).collect();
+
+        let read = packs::read(&content, &tasks, &mut self.specs);
+        let invalid = |error| RequestError::Invalid(format!("invalid records in a retry: {error}"));
+        let (mut records, _bytes) = read.map_err(invalid)?;
+
+        for (task, _workflow) in &mut records {
+            task.recovery_mut().returned = Some(at.index);
+        }
+        self.insert_archived(records);
+        Ok(())
+    }
+
+    /// Takes tasks out of their packs, and stores their records in memory.
+    pub(super) fn insert_archived(&mut self, records: Vec<Packed>) {
+        let tasks: Vec<_> = records.iter().map(|(task, _workflow)| task.id).collect();
+        self.archive.remove_tasks(&tasks, &mut self.blobs, &mut self.queues);
+
+        for (task, workflow) in records {
+            self.store().put(task);
+            for record in workflow {
+                self.journals.restore(record, &self.tasks, &mut self.blobs);
+            }
+        }
+    }
+
     /// Drops the first packs of the largest namespace while the archive has too many tasks.
     pub(super) fn trim_archive(&mut self, now: Time, tasks_max: u64) -> Outcome {
         for _pack in 0..DROPPED_MAX {
@@ -208,7 +253,12 @@ impl Shard {
 impl Shard {
     pub(crate) fn erase(&mut self, at: ApplyAt, erasure: Erasure, events: &mut Events) {
         match erasure {
-            Erasure::History(upto) => self.kv.erase_history(upto),
+            Erasure::History(upto) => {
+                self.kv.erase_history(upto);
+                for list in UseList::ALL {
+                    self.blob_uses_mut(list).erase(upto);
+                }
+            }
             Erasure::Responses(responses) => self.kv.erase_responses(&responses),
             Erasure::Pack(rewrite) => {
                 self.blobs.uses.note(rewrite.new, UseKind::Opaque);

@@ -12,17 +12,16 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::queue::ScopedName;
 use quorate_types::schedule::{
-    LABEL_SCHEDULE, LABEL_SCHEDULED_FOR, Overlap, ScheduleDefinition, ScheduleInfo,
-    schedule_not_found,
+    LABEL_SCHEDULE, LABEL_SCHEDULED_FOR, Overlap, ScheduleSpec, ScheduleView, schedule_not_found,
 };
 use quorate_types::view::Submitted;
-use quorate_types::{Index, RequestError, Submission, TaskDefinition, TaskId, Time, TraceId};
+use quorate_types::{Index, RequestError, Submission, TaskId, TaskSpec, Time, TraceId};
 
 use super::blobs::Blobs;
 use super::context::Ctx;
 use super::fairness::Limiter;
 use super::journals::Journals;
-use super::submit::{Submitter, submit_one};
+use super::submit::submit_firing;
 use super::tasks::Tasks;
 use crate::caps::{Caps, check_cap};
 use crate::command::{ScheduleCommand, ScheduleStep};
@@ -40,7 +39,7 @@ const PERIODS_MAX: usize = 16;
 #[serde(deny_unknown_fields)]
 pub struct Schedule {
     /// The definition.
-    pub spec: Arc<ScheduleDefinition>,
+    pub spec: Arc<ScheduleSpec>,
     /// The index of the entry that last changed the record.
     pub revision: Index,
     /// No firing at or before this time will be submitted.
@@ -60,7 +59,7 @@ pub struct Schedule {
     pub carried_over: Option<Time>,
 }
 
-impl Canonical for ScheduleDefinition {
+impl Canonical for ScheduleSpec {
     fn write(&self, out: &mut HashWriter) {
         [&self.name, &self.cron, &self.time_zone].into_iter().for_each(|text| text.write(out));
         (self.paused, self.counts_lost).write(out);
@@ -167,9 +166,9 @@ impl Schedule {
     }
 
     /// The API's view. Its `next` is [`Self::due`].
-    pub fn view(&self) -> ScheduleInfo {
+    pub fn view(&self) -> ScheduleView {
         let spec = &self.spec;
-        ScheduleInfo {
+        ScheduleView {
             namespace: spec.task.namespace.clone(),
             name: spec.name.clone(),
             cron: spec.cron.clone(),
@@ -196,7 +195,7 @@ pub(crate) struct Schedules {
     sum: SetHash,
 }
 
-fn labelled_task(spec: &ScheduleDefinition, time: String) -> TaskDefinition {
+fn labelled_task(spec: &ScheduleSpec, time: String) -> TaskSpec {
     let mut task = spec.task_with_overlap();
     task.labels.insert(LABEL_SCHEDULE.to_owned(), spec.name.clone());
     task.labels.insert(LABEL_SCHEDULED_FOR.to_owned(), time);
@@ -204,7 +203,7 @@ fn labelled_task(spec: &ScheduleDefinition, time: String) -> TaskDefinition {
 }
 
 /// Validates everything but the cron expression and the time zone, which the proposer checks.
-pub fn check_schedule(spec: &ScheduleDefinition) -> Result<(), RequestError> {
+pub fn check_schedule(spec: &ScheduleSpec) -> Result<(), RequestError> {
     let (name, task) = (&spec.name, &spec.task);
     check_plain_name("the field `name`", name)?;
     let per_firing = [
@@ -287,7 +286,7 @@ impl Schedules {
         &mut self,
         cx: &mut Ctx<'_>,
         caps: &Caps,
-        mut spec: ScheduleDefinition,
+        mut spec: ScheduleSpec,
     ) -> Result<(), RequestError> {
         check_schedule(&spec)?;
         if let Some(existing) = self.records.get(&spec.id()) {
@@ -335,7 +334,7 @@ impl Schedules {
         Ok(())
     }
 
-    fn replace(&mut self, cx: &mut Ctx<'_>, spec: ScheduleDefinition) -> Result<(), RequestError> {
+    fn replace(&mut self, cx: &mut Ctx<'_>, spec: ScheduleSpec) -> Result<(), RequestError> {
         check_schedule(&spec)?;
         let id = spec.id();
         let mut record = self.records.get(&id).ok_or_else(|| schedule_not_found(&id))?.clone();
@@ -348,7 +347,7 @@ impl Schedules {
         record.revision = cx.at.index;
 
         let paused = spec.paused;
-        record.spec = Arc::new(ScheduleDefinition { paused: record.spec.paused, ..spec });
+        record.spec = Arc::new(ScheduleSpec { paused: record.spec.paused, ..spec });
         self.store(record, cx.store.blobs_mut());
         self.pause(cx, &id, paused)
     }
@@ -390,6 +389,7 @@ impl Schedules {
             next,
             closes_period,
             applies_overlap,
+            compensates,
         } = step;
         let record = self.records.get(&schedule);
         let mut record = record.filter(|record| record.revision == revision)?.clone();
@@ -408,10 +408,14 @@ impl Schedules {
         {
             record.after = *time;
         } else if let Some((time, text)) = firing {
-            // This comes first, because the previous task may fill a quota.
+            // Cancelling the previous task makes no space here, so a refusal must leave it running.
+            if let Err(full) = journals.check_dead_letters(cx, &schedule.namespace) {
+                return Some(Err(full));
+            }
+            // This precedes the submission, because the previous task may fill a quota.
             if let Some(previous) = previous.filter(|_task| overlap == Overlap::Cancel) {
                 let reason = "cancelled by its schedule's next firing";
-                journals.cancel_by(cx, previous, cx.at.now, reason);
+                journals.cancel(cx, previous, compensates, reason);
             }
 
             // No node has this id, and the sequence number makes the nonce unique in the shard.
@@ -419,10 +423,10 @@ impl Schedules {
             let digest = digest_of("firing", &(schedule, time, cx.at.index));
             let trace =
                 TraceId(digest.0.first_chunk().map_or(0, |bytes| u128::from_be_bytes(*bytes)));
-            let task = TaskDefinition { trace, ..labelled_task(&record.spec, text) };
+            let task = TaskSpec { trace, ..labelled_task(&record.spec, text) };
             let counts_lost = record.spec.counts_lost;
             let submission = Submission { counts_lost, ..Submission::new(task, nonce) };
-            let task = match submit_one(cx, journals, submission, Submitter::Schedule) {
+            let task = match submit_firing(cx, journals, submission) {
                 Ok(task) => task,
                 Err(error) => return Some(Err(error)),
             };

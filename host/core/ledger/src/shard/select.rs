@@ -4,14 +4,15 @@
 use std::collections::BTreeSet;
 
 use quorate_types::recovery::{TaskSelector, TasksChanged};
-use quorate_types::{RequestError, TaskDefinition, TaskId, TaskState};
+use quorate_types::{RequestError, TaskId, TaskSpec, TaskState};
 
-use super::archive::Terms;
+use super::archive::{Terms, has_ended, retry_of_archived};
 use super::context::Ctx;
-use super::journals::{CancelKind, Journals};
+use super::journals::Journals;
 use super::listing::Listing;
 use super::task::Task;
 use super::turns;
+use crate::command::{CancelKind, Retry};
 use crate::limits::check_timer;
 use crate::outcome::{Outcome, StepResult};
 
@@ -27,6 +28,8 @@ struct Accepted {
     /// The states that a filter without a state selects.
     default: &'static [TaskState],
     rule: &'static str,
+    /// Whether the command needs the record of an archived task.
+    needs_record: bool,
 }
 
 const FINISHED: &[TaskState] = &[TaskState::Completed, TaskState::DeadLetter, TaskState::Cancelled];
@@ -34,27 +37,31 @@ const REMOVE: Accepted = Accepted {
     states: FINISHED,
     default: FINISHED,
     rule: "only a finished task can be removed; cancel it first",
+    needs_record: false,
 };
 const RETRY: Accepted = Accepted {
     states: &[TaskState::DeadLetter, TaskState::Cancelled, TaskState::Retrying],
     default: &[TaskState::DeadLetter],
     rule: "only a dead-letter, cancelled or retrying task can be retried",
+    needs_record: true,
 };
 const PAUSED: Accepted = Accepted {
     states: &[TaskState::Retrying],
     default: &[TaskState::Retrying],
     rule: "a paused run is retrying",
+    needs_record: false,
 };
 const UNFINISHED: &[TaskState] = &[TaskState::Queued, TaskState::Leased, TaskState::Retrying];
 const CANCEL: Accepted = Accepted {
     states: UNFINISHED,
     default: UNFINISHED,
     rule: "only an unfinished task can be cancelled",
+    needs_record: false,
 };
 
 pub(super) fn cancel(cx: &mut Ctx<'_>, journals: &mut Journals, id: TaskId) -> StepResult {
-    let task = cx.find(id)?;
-    match task.state() {
+    let state = cx.listing().state_of(id)?;
+    match state {
         TaskState::Queued | TaskState::Leased | TaskState::Retrying
             if cx.faults.injected().cancel_forgotten =>
         {
@@ -62,13 +69,10 @@ pub(super) fn cancel(cx: &mut Ctx<'_>, journals: &mut Journals, id: TaskId) -> S
         }
         TaskState::Queued | TaskState::Leased | TaskState::Retrying => {}
         TaskState::Cancelled => return Ok(Outcome::Done),
-        TaskState::Completed | TaskState::DeadLetter => {
-            let reason = format!("task {id} has already ended: {}", task.state());
-            return Err(RequestError::Conflict(reason));
-        }
+        TaskState::Completed | TaskState::DeadLetter => return Err(has_ended(id, state)),
     }
 
-    journals.cancel_within(cx, id, 0, CancelKind::Legacy);
+    journals.cancel_within(cx, id, 0, CancelKind::Plain);
     Ok(Outcome::Done)
 }
 
@@ -80,10 +84,15 @@ pub(super) fn cancel_tasks(
     kind: CancelKind,
 ) -> StepResult {
     check_timer("grace_ms", grace_ms)?;
-    if let TaskSelector::Id(id) = selector
-        && cx.listing().state_of(*id)? == TaskState::Cancelled
-    {
-        return Ok(Outcome::TasksChanged(TasksChanged::default()));
+    if let TaskSelector::Id(id) = selector {
+        let state = cx.listing().state_of(*id)?;
+        if state == TaskState::Cancelled {
+            return Ok(Outcome::TasksChanged(TasksChanged::default()));
+        }
+        // The older commands keep the wording of `select`, which idempotency keys have stored.
+        if state.is_final() && kind == CancelKind::Unlimited {
+            return Err(has_ended(*id, state));
+        }
     }
 
     let (tasks, next) = select(cx.listing(), selector, Terms::NONE, &CANCEL)?;
@@ -102,7 +111,35 @@ pub(super) fn retry_tasks(
     selector: &TaskSelector,
 ) -> StepResult {
     let page = select(cx.listing(), selector, Terms::NONE, &RETRY)?;
-    retry_page(cx, journals, selector, page)
+    let is_by_id = matches!(selector, TaskSelector::Id(_));
+    retry_page(cx, journals, is_by_id, page).map(Outcome::TasksChanged)
+}
+
+pub(super) fn retry(cx: &mut Ctx<'_>, journals: &mut Journals, retry: Retry) -> StepResult {
+    match retry {
+        Retry::Task(id) => retry_tasks(cx, journals, &TaskSelector::Id(id)),
+        Retry::From(id, entry) => retry_from(cx, journals, id, &entry),
+        Retry::Listed { mut tasks, state, next } => {
+            tasks.retain(|id| cx.listing().state_of(*id) == Ok(state));
+            retry_page(cx, journals, false, (tasks, next)).map(Outcome::TasksChanged)
+        }
+    }
+}
+
+/// Selects one page of a retry. It ends before an archived task that has yet to be loaded.
+pub(crate) fn select_retried(
+    listing: Listing<'_>,
+    selector: &TaskSelector,
+) -> Result<Page, RequestError> {
+    select(listing, selector, &Terms::of_selector(selector), &RETRY)
+}
+
+/// The archived task at which a retry cannot go on without its record.
+pub(crate) fn first_unread_retry(listing: Listing<'_>, selector: &TaskSelector) -> Option<TaskId> {
+    let (tasks, next) = select_retried(listing, selector).ok()?;
+    let terms = Terms::of_selector(selector);
+    let mut candidates = tasks.into_iter().chain(next);
+    candidates.find(|id| listing.archive.is_unread(*id, &terms))
 }
 
 pub(super) fn retry_paused(
@@ -112,28 +149,47 @@ pub(super) fn retry_paused(
 ) -> StepResult {
     let (mut tasks, next) = select(cx.listing(), selector, Terms::NONE, &PAUSED)?;
     tasks.retain(|id| cx.task(*id).is_some_and(|task| task.is_paused()));
-    retry_page(cx, journals, selector, (tasks, next))
+
+    // After an outage, nobody means to repeat a step that has had its effect.
+    let paused = tasks.len();
+    let is_by_id = matches!(selector, TaskSelector::Id(_));
+    if !is_by_id {
+        tasks.retain(|id| cx.task(*id).is_some_and(|task| !task.run().until_retry));
+    }
+    let held = paused - tasks.len();
+
+    let mut changed = retry_page(cx, journals, is_by_id, (tasks, next))?;
+    changed.skipped += held as u64;
+    Ok(Outcome::TasksChanged(changed))
 }
 
 fn retry_page(
     cx: &mut Ctx<'_>,
     journals: &mut Journals,
-    selector: &TaskSelector,
-    (tasks, next): Page,
-) -> StepResult {
+    is_by_id: bool,
+    (mut tasks, mut next): Page,
+) -> Result<TasksChanged, RequestError> {
+    // A task can move to disk after the leader has looked for the records to send.
+    if let Some(archived) = tasks.iter().position(|id| cx.archive.contains(*id)) {
+        if is_by_id {
+            return Err(retry_of_archived());
+        }
+        next = Some(tasks[archived]);
+        tasks.truncate(archived);
+    }
     let tasks: Vec<_> = tasks.iter().filter_map(|id| cx.task(*id).cloned()).collect();
 
     let mut changed = TasksChanged { next, ..TasksChanged::default() };
     for task in tasks {
         if let Err(error) = check_retry(cx, journals, &task) {
-            if matches!(selector, TaskSelector::Id(_)) {
+            if is_by_id {
                 return Err(error);
             }
             changed.skipped += 1;
             continue;
         }
         if task.finished().is_some()
-            && let Err(full) = cx.tasks().check_capacity(journals.open_bytes())
+            && let Err(full) = cx.tasks().check_retry_capacity(journals.open_bytes())
         {
             if changed.tasks.is_empty() {
                 return Err(full);
@@ -145,7 +201,7 @@ fn retry_page(
         changed.tasks.push(task.id);
         journals.requeue(cx, Task::clone(&task));
     }
-    Ok(Outcome::TasksChanged(changed))
+    Ok(changed)
 }
 
 pub(super) fn retry_from(
@@ -155,10 +211,10 @@ pub(super) fn retry_from(
     entry: &str,
 ) -> StepResult {
     let (tasks, next) = select(cx.listing(), &TaskSelector::Id(id), Terms::NONE, &RETRY)?;
-    let task = cx.find(id)?;
+    let task = cx.task(id).cloned().ok_or_else(retry_of_archived)?;
     check_retry(cx, journals, &task)?;
     if task.finished().is_some() {
-        cx.tasks().check_capacity(journals.open_bytes())?;
+        cx.tasks().check_retry_capacity(journals.open_bytes())?;
     }
 
     journals.rewind(cx, &task, entry)?;
@@ -212,7 +268,7 @@ pub(super) fn check_subtrees(
     Ok(())
 }
 
-/// Selects one page. It ends before an archived task whose labels or capabilities would decide.
+/// Selects one page. It ends before an archived task whose record the command or the filter needs.
 /// A task of a lost pack stays in the page, for the reader to take out.
 fn select(
     listing: Listing<'_>,
@@ -220,7 +276,7 @@ fn select(
     terms: &Terms,
     accepted: &Accepted,
 ) -> Result<Page, RequestError> {
-    let Accepted { states, default, rule } = *accepted;
+    let Accepted { states, default, rule, needs_record } = *accepted;
     let (namespace, state, queue, from, labels, capabilities) = match selector {
         TaskSelector::Matching { namespace, state, queue, from, labels, capabilities } => {
             (namespace, state, queue, from, labels, capabilities)
@@ -240,19 +296,19 @@ fn select(
     let Listing { tasks, archive } = listing;
     let states = if state.is_some() { state.as_slice() } else { default };
     let after = from.and_then(|from| from.0.checked_sub(1)).map(TaskId);
-    let of =
-        |state: &TaskState| listing.ids(namespace, Some(*state), terms, after).take(PAGE_MAX + 1);
+    let of = |&state: &TaskState| {
+        listing.ids(namespace, move |it| it == state, terms, after).take(PAGE_MAX + 1)
+    };
     let mut ids: Vec<_> = states.iter().flat_map(of).collect();
     ids.sort_unstable();
 
     let reads_spec = !labels.is_empty() || !capabilities.is_empty();
-    let is_unread =
-        |id: TaskId| archive.contains(id) && !archive.is_lost(id) && !archive.excludes(id, terms);
-    let unread = ids.iter().position(|id| reads_spec && is_unread(*id));
+    let unread =
+        ids.iter().position(|id| (reads_spec || needs_record) && archive.is_unread(*id, terms));
     let end = unread.unwrap_or(PAGE_MAX).min(PAGE_MAX);
     let next = ids.get(end).copied().or_else(|| tasks.start_of_next_shard());
 
-    let has_labels = |spec: &TaskDefinition| labels.iter().all(|label| label.selects(spec));
+    let has_labels = |spec: &TaskSpec| labels.iter().all(|label| label.matches(spec));
     let is_in_queue = |name: &str| queue.as_ref().is_none_or(|queue| queue == name);
     ids.truncate(end);
     ids.retain(|id| match tasks.get(*id) {

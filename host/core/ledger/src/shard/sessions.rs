@@ -2,8 +2,11 @@
 //! the lines along.
 
 mod cold;
+mod key_parts;
 mod lists;
 mod records;
+mod rewrites;
+mod values;
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -13,12 +16,16 @@ use std::time::Duration;
 use imbl::{OrdMap, OrdSet};
 
 use quorate_types::session::{STATE_BYTES_MAX, STATE_KEYS_MAX, SessionId, StateChanges, TURNS_MAX};
-use quorate_types::state_list::is_segment;
 use quorate_types::{Payload, RequestError, TaskId, Time};
 
 pub(crate) use self::cold::Values;
 pub(super) use self::cold::{value_memory, values_checksum};
-pub(crate) use self::records::{Place, Session, SessionRecord};
+pub(super) use self::key_parts::key_checksum;
+pub(super) use self::lists::{StoredChanges, has_saved_list};
+pub(crate) use self::records::{KeyStub, Place, Session, SessionRecord};
+use self::rewrites::Rewrites;
+pub(super) use self::values::Replaced;
+use self::values::Size;
 use super::blobs::Blobs;
 use super::cold::ColdPacks;
 use super::task::Task;
@@ -32,7 +39,7 @@ use crate::snapshot_parts::PartsBuilder;
 use crate::stores::{Store, Usage};
 
 /// The memory of a shard's sessions with their inline state. Growth beyond it gets `Full`.
-const MEMORY_MAX: u64 = if cfg!(test) { 2 << 20 } else { 1 << 30 };
+pub(super) const MEMORY_MAX: u64 = if cfg!(test) { 2 << 20 } else { 1 << 30 };
 /// Once sessions move to disk, these come first: new sessions are refused at `MEMORY_MAX`, and then
 /// all new messages. The turns that were accepted by then have space for their changes.
 const MESSAGES_MEMORY_MAX: u64 = MEMORY_MAX / 8 * 9;
@@ -46,13 +53,16 @@ const VALUE_OVERHEAD_BYTES: u64 = 160;
 pub(crate) struct Sessions {
     records: OrdMap<SessionId, Arc<Session>>,
     values: OrdMap<(SessionId, Arc<str>), Arc<Payload>>,
+    /// By whether they are displaced, and then by their first stored key.
+    key_stubs: OrdMap<(SessionId, bool, Arc<str>), Arc<KeyStub>>,
     uses_disk: bool,
+    pub(crate) rewrites: Rewrites,
     // The remaining fields are derived from those and from the tasks.
     sum: SetHash,
     memory: u64,
     inline_memory: u64,
     packs: ColdPacks,
-    /// The sessions with state on disk, by the current turn that waits for it.
+    /// The sessions with shared parts on disk, by the current turn that waits for it.
     waking: OrdSet<(TaskId, SessionId)>,
     /// The unfinished turns, and their number.
     lines: OrdSet<(SessionId, Place)>,
@@ -61,30 +71,6 @@ pub(crate) struct Sessions {
     full: OrdSet<SessionId>,
     /// The sessions without a current turn, by the time of their next turn, or else of their expiry.
     timers: OrdSet<(Time, SessionId)>,
-}
-
-/// The amounts that values count against the limits.
-#[derive(Clone, Copy, Default)]
-struct Size {
-    keys: u32,
-    bytes: u64,
-    memory: u64,
-}
-
-impl Size {
-    fn with(self, key: &str, value: Option<&Payload>) -> Self {
-        let (inline, stored) = match value {
-            None => return self,
-            Some(Payload::Inline(bytes)) => (bytes.len() as u64, 0),
-            Some(Payload::Blob { size, .. }) => (0, *size),
-        };
-        let text = key.len() as u64 + inline;
-        Self {
-            keys: self.keys + u32::from(!is_segment(key)),
-            bytes: self.bytes + text + stored,
-            memory: self.memory + text + VALUE_OVERHEAD_BYTES,
-        }
-    }
 }
 
 /// A delayed turn takes its place when it is due, so it holds back no other until then.
@@ -160,7 +146,7 @@ impl Sessions {
     }
 
     pub(crate) fn record_count(&self) -> usize {
-        usize::from(self.uses_disk) + self.records.len() + self.values.len()
+        usize::from(self.uses_disk) + self.records.len() + self.values.len() + self.key_stubs.len()
     }
 
     pub(crate) fn records(&self) -> impl Iterator<Item = SessionRecord> {
@@ -168,7 +154,10 @@ impl Sessions {
             SessionRecord::Value(session.clone(), Arc::clone(key), Arc::clone(value))
         });
         let sessions = self.records.values().cloned().map(SessionRecord::Session);
-        self.uses_disk.then_some(SessionRecord::UsesDisk).into_iter().chain(sessions).chain(values)
+        let stubs = self.key_stubs.values().cloned().map(SessionRecord::KeyStub);
+
+        let uses_disk = self.uses_disk.then_some(SessionRecord::UsesDisk);
+        uses_disk.into_iter().chain(sessions).chain(values).chain(stubs)
     }
 
     /// Like [`Self::records`], for a snapshot.
@@ -178,6 +167,7 @@ impl Sessions {
         out.push_table(&self.values, |(session, key), value| {
             SessionRecord::Value(session.clone(), Arc::clone(key), Arc::clone(value))
         });
+        out.push_table(&self.key_stubs, |_place, stub| SessionRecord::KeyStub(Arc::clone(stub)));
     }
 
     pub(super) const fn sum(&self) -> SetHash {
@@ -259,6 +249,7 @@ impl Sessions {
         for (key, value) in changes {
             value.iter().try_for_each(|value| check_payload("a value of the state", value))?;
             removed = removed.with(key, self.value(id, key));
+            removed = self.key_stub(id, key).map_or(removed, |stub| removed + stub.size());
             added = added.with(key, value.as_ref());
         }
 
@@ -360,41 +351,6 @@ impl Sessions {
         });
     }
 
-    /// Applies changes that have passed [`Self::check_changes`].
-    pub(super) fn change_state(
-        &mut self,
-        id: &SessionId,
-        changes: StateChanges,
-        blobs: &mut Blobs,
-        kv: &mut Kv,
-    ) {
-        assert!(!self.is_cold(id), "the state of session {id} changed while it was on disk");
-        self.replace_values(id, changes, blobs, kv);
-    }
-
-    fn replace_values(
-        &mut self,
-        id: &SessionId,
-        changes: StateChanges,
-        blobs: &mut Blobs,
-        kv: &mut Kv,
-    ) {
-        let id = self.shared_id(id);
-        let mut removed = Size::default();
-        let mut added = Size::default();
-        for (key, value) in changes {
-            added = added.with(&key, value.as_ref());
-            let before = self.replace_value(&id, key.as_str().into(), value.map(Arc::new), blobs);
-            removed = removed.with(&key, before.as_deref());
-        }
-
-        self.count(&id, added, removed, kv);
-        self.update(&id, |session| {
-            session.state_keys = session.state_keys + added.keys - removed.keys;
-            session.state_bytes = session.state_bytes + added.bytes - removed.bytes;
-        });
-    }
-
     /// Removes a session that has no unfinished turn. Returns the number of records removed.
     pub(super) fn remove(&mut self, id: &SessionId, blobs: &mut Blobs, kv: &mut Kv) -> usize {
         assert_eq!(self.length(id), 0, "session {id} was removed before its turns ended");
@@ -403,8 +359,11 @@ impl Sessions {
         for stub in self.get(id).map(|session| session.cold.clone()).unwrap_or_default() {
             self.drop_stub(id, &stub, kv);
         }
+        self.drop_key_stubs(id, kv);
         let deletions = self.values(id, "").map(|(key, _value)| (key.to_owned(), None)).collect();
-        self.change_state(id, deletions, blobs, kv);
+        self.replace_values(id, deletions, blobs, kv);
+        self.rewrites.note_removal(id);
+
         self.retime(id, |sessions| {
             let Some(session) = sessions.records.remove(id) else { return };
             sessions.sum.remove(SessionRecord::Session(session).hash());
@@ -424,45 +383,9 @@ impl Sessions {
                 self.count(&id, Size::default().with(&key, Some(&value)), Size::default(), kv);
                 self.replace_value(&self.shared_id(&id), key, Some(value), blobs);
             }
+            SessionRecord::KeyStub(stub) => self.insert_key_stub(Arc::unwrap_or_clone(stub), kv),
             SessionRecord::UsesDisk => self.use_disk(),
         }
-    }
-
-    fn replace_value(
-        &mut self,
-        id: &SessionId,
-        key: Arc<str>,
-        value: Option<Arc<Payload>>,
-        blobs: &mut Blobs,
-    ) -> Option<Arc<Payload>> {
-        let hash = |value: &Arc<Payload>| {
-            SessionRecord::Value(id.clone(), Arc::clone(&key), Arc::clone(value)).hash()
-        };
-        let inline_memory = |value: &Payload| match value {
-            Payload::Inline(bytes) => value_memory(&key, bytes),
-            Payload::Blob { .. } => 0,
-        };
-        let place = (id.clone(), Arc::clone(&key));
-        let before = match value {
-            Some(value) => {
-                self.sum.add(hash(&value));
-                self.inline_memory += inline_memory(&value);
-                blobs.add_ref(id.namespace(), &value);
-                self.values.insert(place, value)
-            }
-            None => self.values.remove(&place),
-        }?;
-
-        self.sum.remove(hash(&before));
-        self.inline_memory -= inline_memory(&before);
-        blobs.drop_ref(id.namespace(), &before);
-        Some(before)
-    }
-
-    fn count(&mut self, id: &SessionId, added: Size, removed: Size, kv: &mut Kv) {
-        self.memory = self.memory + added.memory - removed.memory;
-        kv.count_state(id.namespace(), added.keys.into(), added.bytes, true);
-        kv.count_state(id.namespace(), removed.keys.into(), removed.bytes, false);
     }
 
     fn due(&self, id: &SessionId) -> Option<Time> {

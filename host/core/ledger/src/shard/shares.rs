@@ -15,6 +15,16 @@ pub(crate) enum Measure {
     Weight,
 }
 
+/// A full table still admits its small users, up to this much of its limit.
+pub(crate) const fn limit_for_small_users(limit: u64) -> u64 {
+    limit.saturating_add(limit / 4)
+}
+
+/// Whether a namespace has less than the average of the `holders` that share `total`.
+pub(crate) const fn is_small_user(own: u64, total: u64, holders: usize) -> bool {
+    own.saturating_mul(holders as u64) < total
+}
+
 /// One namespace's part of a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Share<K: Ord> {
@@ -78,6 +88,15 @@ impl<K: Ord + Clone> Shares<K> {
 
     pub(crate) fn of(&self, namespace: &str) -> Option<&Share<K>> {
         self.parts.get(namespace)
+    }
+
+    /// The number of namespaces.
+    pub(crate) fn holders(&self) -> usize {
+        self.parts.len()
+    }
+
+    pub(crate) fn weight_of(&self, namespace: &str) -> u64 {
+        self.of(namespace).map_or(0, |share| share.weight)
     }
 
     pub(crate) fn largest(&self, measure: Measure) -> Option<&Share<K>> {

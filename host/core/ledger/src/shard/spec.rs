@@ -1,4 +1,4 @@
-//! A task's specification as a shard holds it. Most of a [`TaskDefinition`] repeats from task to task, so
+//! A task's specification as a shard holds it. Most of a [`TaskSpec`] repeats from task to task, so
 //! tasks share that part, and only those that have labels or times pay for them.
 
 use std::collections::BTreeMap;
@@ -11,9 +11,7 @@ use serde::{Serialize, Serializer};
 
 use quorate_types::session::{LABEL_SESSION, SessionId, SessionSettings, SessionTarget};
 use quorate_types::task::LABEL_FAIRNESS_KEY;
-use quorate_types::{
-    Digest, Payload, Requirements, Retry, TaskDefinition, Time, Timeouts, TraceId,
-};
+use quorate_types::{Digest, Payload, Requirements, Retry, TaskSpec, Time, Timeouts, TraceId};
 
 use crate::command::SubmitNonce;
 use crate::set_hash::digest_of;
@@ -23,11 +21,11 @@ use crate::set_hash::digest_of;
 const CACHED_MAX: usize = 4096;
 
 /// The digest of a specification, which stands for it in the task's hash.
-pub(super) fn body_digest(spec: &TaskDefinition) -> Digest {
+pub(super) fn body_digest(spec: &TaskSpec) -> Digest {
     digest_of("task-spec", spec)
 }
 
-/// The fields of a [`TaskDefinition`] that tasks of one kind have in common.
+/// The fields of a [`TaskSpec`] that tasks of one kind have in common.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SharedSpec {
     /// The task's namespace.
@@ -46,13 +44,13 @@ pub struct SharedSpec {
 }
 
 impl SharedSpec {
-    /// The same as [`TaskDefinition::is_compared`].
+    /// The same as [`TaskSpec::is_compared`].
     pub const fn is_compared(&self) -> bool {
         self.deterministic || self.liars_max > 0
     }
 
-    fn of(spec: &TaskDefinition) -> Self {
-        let TaskDefinition { priority, retention_ms, deterministic, liars_max, .. } = *spec;
+    fn of(spec: &TaskSpec) -> Self {
+        let TaskSpec { priority, retention_ms, deterministic, liars_max, .. } = *spec;
         Self {
             namespace: spec.namespace.clone(),
             queue: spec.queue.clone(),
@@ -67,7 +65,7 @@ impl SharedSpec {
         }
     }
 
-    fn is_part_of(&self, spec: &TaskDefinition) -> bool {
+    fn is_part_of(&self, spec: &TaskSpec) -> bool {
         let Self {
             namespace,
             queue,
@@ -88,7 +86,7 @@ impl SharedSpec {
 }
 
 /// A hash of the fields that [`SharedSpec`] has.
-fn fingerprint(spec: &TaskDefinition) -> u64 {
+fn fingerprint(spec: &TaskSpec) -> u64 {
     let Timeouts { queue_ms, start_ms, heartbeat_ms, run_ms } = spec.timeouts;
     let Retry { attempts_max, backoff_ms, backoff_max_ms, jitter_ppm } = spec.retry;
     let mut hasher = DefaultHasher::new();
@@ -123,7 +121,7 @@ struct Extras {
     session: Option<Box<(SessionId, SessionSettings)>>,
 }
 
-/// A [`TaskDefinition`] in compact form, with the nonce of its submission.
+/// A [`TaskSpec`] in compact form, with the nonce of its submission.
 #[derive(Clone, Debug)]
 pub(crate) struct Spec {
     kind: Arc<Kind>,
@@ -162,7 +160,7 @@ impl Spec {
         if let Identity::Nonce(nonce) = self.identity { Some(nonce) } else { None }
     }
 
-    /// The same as [`TaskDefinition::all_labels`].
+    /// The same as [`TaskSpec::all_labels`].
     pub(crate) fn labels<'a, T: From<&'a str> + Ord>(&'a self) -> BTreeMap<T, T> {
         let key = self.fairness_key().map(|key| (LABEL_FAIRNESS_KEY, key));
         self.own_labels().chain(key).map(|(name, value)| (T::from(name), T::from(value))).collect()
@@ -188,6 +186,13 @@ impl Spec {
         labels
     }
 
+    /// The labels that a filter can match, without copying them.
+    pub(super) fn searchable_labels(&self) -> impl Iterator<Item = (&str, &str)> {
+        let key = self.fairness_key().map(|key| (LABEL_FAIRNESS_KEY, key));
+        let session = self.session().map(|id| (LABEL_SESSION, id.name()));
+        self.own_labels().chain(key).chain(session)
+    }
+
     pub(crate) fn session(&self) -> Option<&SessionId> {
         self.session_with_settings().map(|(id, _settings)| id)
     }
@@ -202,8 +207,8 @@ impl Spec {
     }
 
     /// The specification as it was submitted.
-    pub(crate) fn expand(&self) -> TaskDefinition {
-        TaskDefinition {
+    pub(crate) fn expand(&self) -> TaskSpec {
+        TaskSpec {
             namespace: self.namespace.clone(),
             queue: self.queue.clone(),
             capabilities: self.capabilities.clone(),
@@ -226,7 +231,7 @@ impl Spec {
     }
 }
 
-/// Has the encoding of [`TaskDefinition`], and spares a snapshot the allocations of [`Spec::expand`].
+/// Has the encoding of [`TaskSpec`], and spares a snapshot the allocations of [`Spec::expand`].
 #[derive(Serialize)]
 struct BorrowedSpec<'a> {
     namespace: &'a str,
@@ -293,7 +298,7 @@ pub(crate) struct Template {
 
 impl Template {
     /// Takes the remaining fields from `spec`. The nonce is kept only without an idempotency key.
-    pub(crate) fn fill(&self, spec: &mut TaskDefinition, nonce: Option<SubmitNonce>) -> Spec {
+    pub(crate) fn fill(&self, spec: &mut TaskSpec, nonce: Option<SubmitNonce>) -> Spec {
         let identity = match spec.idempotency_key.take() {
             Some(key) => Identity::Key(key.into()),
             None => nonce.map_or(Identity::None, Identity::Nonce),
@@ -308,12 +313,12 @@ impl Template {
 pub(crate) struct SpecCache(OrdMap<u64, Arc<Kind>>);
 
 impl SpecCache {
-    pub(crate) fn compact(&mut self, mut spec: TaskDefinition, nonce: Option<SubmitNonce>) -> Spec {
+    pub(crate) fn compact(&mut self, mut spec: TaskSpec, nonce: Option<SubmitNonce>) -> Spec {
         self.template(&spec).fill(&mut spec, nonce)
     }
 
-    pub(crate) fn template(&mut self, spec: &TaskDefinition) -> Template {
-        let TaskDefinition { not_before, deadline, ref labels, ref fairness_key, .. } = *spec;
+    pub(crate) fn template(&mut self, spec: &TaskSpec) -> Template {
+        let TaskSpec { not_before, deadline, ref labels, ref fairness_key, .. } = *spec;
         let has_times = not_before.is_some() || deadline.is_some();
         let has_names = !labels.is_empty() || fairness_key.is_some() || spec.session.is_some();
         let extras = (has_times || has_names).then(|| {
@@ -332,7 +337,7 @@ impl SpecCache {
         Template { kind: self.share(spec), extras }
     }
 
-    fn share(&mut self, spec: &TaskDefinition) -> Arc<Kind> {
+    fn share(&mut self, spec: &TaskSpec) -> Arc<Kind> {
         let fingerprint = fingerprint(spec);
         if let Some(known) = self.0.get(&fingerprint).filter(|known| known.spec.is_part_of(spec)) {
             return Arc::clone(known);
@@ -356,7 +361,7 @@ mod tests {
     #[test]
     fn compact_form_keeps_every_field_and_the_encoding() {
         let text = |text: &str| text.to_owned();
-        let full = TaskDefinition {
+        let full = TaskSpec {
             namespace: text("space"),
             queue: text("queue"),
             capabilities: vec![text("b"), text("a")],
@@ -379,9 +384,9 @@ mod tests {
                 settings: SessionSettings::new(Some(7), None),
             })),
         };
-        let only_deadline = TaskDefinition { deadline: Some(Time(2)), ..TaskDefinition::default() };
+        let only_deadline = TaskSpec { deadline: Some(Time(2)), ..TaskSpec::default() };
         let mut cache = SpecCache::default();
-        for spec in [TaskDefinition::default(), only_deadline, full] {
+        for spec in [TaskSpec::default(), only_deadline, full] {
             let compact = cache.compact(spec.clone(), Some((1, 2, 3)));
             assert_eq!(compact.expand(), spec);
             assert_eq!(cbor::encode(&compact), cbor::encode(&spec));
@@ -394,8 +399,7 @@ mod tests {
     fn tasks_of_one_kind_share_their_strings_and_the_cache_is_bounded() {
         let mut cache = SpecCache::default();
         let mut kind = |retention_ms, trace| {
-            let spec =
-                TaskDefinition { retention_ms, trace: TraceId(trace), ..TaskDefinition::default() };
+            let spec = TaskSpec { retention_ms, trace: TraceId(trace), ..TaskSpec::default() };
             cache.compact(spec, None).kind
         };
         assert!(Arc::ptr_eq(&kind(1, 1), &kind(1, 2)));

@@ -1,6 +1,7 @@
 //! The one way in which a task's record changes. Each change is a [`Transition`], and this file
 //! orders the parts that are told of it.
 
+use quorate_types::service::KeySpan;
 use quorate_types::session::{SessionId, StateChanges};
 use quorate_types::{Faults, TaskId, Time, Token};
 
@@ -9,7 +10,7 @@ use super::cold::PackRef;
 use super::fairness::{Fairness, Limiter};
 use super::leases::Leases;
 use super::queues::Queues;
-use super::sessions::{Sessions, Values};
+use super::sessions::{KeyStub, Replaced, Sessions, Values};
 use super::task::Task;
 use super::tasks::Tasks;
 use super::transition::Transition;
@@ -80,8 +81,24 @@ impl<'a> TaskStore<'a> {
         self.sessions
     }
 
-    pub(super) fn change_state(&mut self, id: &SessionId, changes: StateChanges, kv: &mut Kv) {
-        self.sessions.change_state(id, changes, self.blobs, kv);
+    pub(super) fn change_state(
+        &mut self,
+        id: &SessionId,
+        changes: StateChanges,
+        replaced: Replaced,
+        kv: &mut Kv,
+    ) {
+        self.sessions.change_state(id, changes, replaced, self.blobs, kv);
+    }
+
+    pub(super) fn freeze_key(
+        &mut self,
+        span: KeySpan,
+        within: (Values, Vec<KeyStub>),
+        at: PackRef,
+        kv: &mut Kv,
+    ) {
+        self.sessions.freeze_key(span, within, at, self.blobs, kv);
     }
 
     pub(super) fn freeze_state(

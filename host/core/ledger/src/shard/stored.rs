@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use quorate_types::attestation::Attestation;
 use quorate_types::view::Decision;
-use quorate_types::{Digest, TaskDefinition, TaskId, Time, Token};
+use quorate_types::{Digest, TaskId, TaskSpec, Time, Token};
 
 use super::spec::{SpecCache, body_digest};
 use super::task::{NodeFailures, Phase, Progress, RecoveryState, Task};
@@ -38,7 +38,7 @@ pub(crate) struct StoredTask<'a, S> {
     recovery: Option<Cow<'a, RecoveryState>>,
 }
 
-impl StoredTask<'_, TaskDefinition> {
+impl StoredTask<'_, TaskSpec> {
     pub(crate) fn into_task(self, specs: &mut SpecCache) -> Task {
         let progress = Progress {
             stage: self.stage.into_owned(),
@@ -94,7 +94,7 @@ impl Serialize for Task {
 /// Decodes a single task, which shares nothing with others.
 impl<'de> Deserialize<'de> for Task {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let stored = StoredTask::<TaskDefinition>::deserialize(deserializer)?;
+        let stored = StoredTask::<TaskSpec>::deserialize(deserializer)?;
         Ok(stored.into_task(&mut SpecCache::default()))
     }
 }

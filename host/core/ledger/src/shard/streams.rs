@@ -1,12 +1,13 @@
 //! The stored events of tasks and sessions.
 //!
 //! Events are never refused for lack of space, because they are written with a step's result, and
-//! refusing that would repeat the step. The oldest events give way instead, or those of
-//! sessions move to disk.
+//! refusing that would repeat the step. The oldest events of tasks give way instead. Those of
+//! sessions move to disk, and their limits refuse new messages.
 
 mod cold;
 mod records;
 mod restores;
+mod retention;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 
 use quorate_types::service::StreamId;
-use quorate_types::session::{EVENTS_MS_DEFAULT, SessionId};
+use quorate_types::session::SessionId;
 use quorate_types::task_event::NewEvent;
 use quorate_types::text::clipped;
 use quorate_types::{Digest, Faults, TaskId, TaskState, Time};
@@ -30,24 +31,12 @@ pub(crate) use self::records::{
 use self::records::{Packed, Retention};
 use self::usage::long_key;
 use super::cold::ColdPacks;
-use super::shares::{Measure, Share, Shares};
+use super::shares::Shares;
 use super::task::Task;
-use crate::mentions::count_mentions;
+use crate::mentions::Mentions;
 use crate::set_hash::SetHash;
 use crate::snapshot_parts::PartsBuilder;
 
-/// The events of one stream.
-const STREAM_BYTES_MAX: u64 = 16 << 20;
-/// The events of a shard, apart from those of sessions once they move to disk. Beyond it, the
-/// namespace that has the most loses its oldest.
-const SHARD_BYTES_MAX: u64 = 256 << 20;
-/// The sessions' events that are in memory. New messages are refused at half of it, so only turns
-/// that had been accepted can get here. Each then makes space by dropping its session's oldest.
-const WARM_BYTES_MAX: u64 = 2 << 30;
-/// The events that one command evicts, which is more than it can add. Only a lowered cap needs more.
-const EVICTED_BYTES_MAX: u64 = 16 << 20;
-/// A namespace's cap evicts no younger event, so that the readers that follow a stream get it.
-const CAP_GRACE: Duration = Duration::from_secs(10);
 /// The part of an error that the end of a task shows.
 const END_ERROR_BYTES_MAX: usize = 512;
 
@@ -59,6 +48,8 @@ pub(crate) struct Streams {
     floor: u64,
     /// The offset at which streams continued after each restore, in order.
     boundaries: Vec<u64>,
+    /// See `retention`.
+    keeps_events: bool,
     // The remaining fields are derived.
     sum: SetHash,
     /// The streams that have events, by the time of their first, and weighed by their size.
@@ -67,12 +58,13 @@ pub(crate) struct Streams {
     oldest_of_tasks: Shares<StreamId>,
     /// The times at which a first run, or the whole stream of an archived task, expires.
     timers: OrdSet<(Time, StreamId)>,
-    /// The sessions whose stream is at least half full, by its size.
+    /// The sessions that have a long stream, by its size.
     long: OrdSet<(u64, SessionId)>,
     /// The digests in the events.
-    mentions: OrdMap<Digest, u64>,
+    mentions: Mentions<StreamId>,
     packs: ColdPacks,
-    session_memory: u64,
+    /// The memory of each namespace's runs and stubs of sessions.
+    session_memory: Shares<StreamId>,
     /// The memory of each session's runs that are not stubs, and its sum.
     warm: OrdMap<SessionId, u64>,
     warm_memory: u64,
@@ -106,6 +98,11 @@ impl Streams {
         base + u64::from(task.progress().attempts) * BLOCK
     }
 
+    /// The offset from which a task may still store events, also between those that it has stored.
+    pub(crate) fn open_block(&self, task: Option<&Arc<Task>>) -> u64 {
+        task.filter(|task| task.lease().is_some()).map_or(u64::MAX, |task| self.block_of(task))
+    }
+
     /// The runs that have an offset of at least `from`, in order.
     pub(crate) fn runs(
         &self,
@@ -130,7 +127,12 @@ impl Streams {
     }
 
     pub(crate) const fn mentions(&self) -> &OrdMap<Digest, u64> {
-        &self.mentions
+        self.mentions.counts()
+    }
+
+    /// The namespaces whose events mention the digest.
+    pub(crate) fn mentioners(&self, digest: Digest) -> impl Iterator<Item = &str> {
+        self.mentions.sources(digest).filter_map(|id| self.get(id)).map(Stream::namespace)
     }
 
     pub(crate) fn bytes_in(&self, namespace: &str) -> u64 {
@@ -155,22 +157,25 @@ impl Streams {
         (self.floor > 0).then_some(StreamRecord::Floor(self.floor))
     }
 
+    /// The records that precede the streams.
+    fn first_records(&self) -> impl Iterator<Item = StreamRecord> + use<> {
+        let keeps_events = self.keeps_events.then_some(StreamRecord::KeepsEvents);
+        [self.floor_record(), self.boundaries_record(), keeps_events].into_iter().flatten()
+    }
+
     pub(crate) fn record_count(&self) -> usize {
-        usize::from(self.floor > 0)
-            + usize::from(!self.boundaries.is_empty())
-            + self.streams.len()
-            + self.runs.len()
+        self.first_records().count() + self.streams.len() + self.runs.len()
     }
 
     pub(crate) fn records(&self) -> impl Iterator<Item = StreamRecord> {
         let streams = self.streams.values().cloned().map(StreamRecord::Stream);
         let runs = self.runs.values().cloned().map(StreamRecord::Run);
-        self.floor_record().into_iter().chain(self.boundaries_record()).chain(streams).chain(runs)
+        self.first_records().chain(streams).chain(runs)
     }
 
     /// Like [`Self::records`], for a snapshot.
     pub(crate) fn write_records(&self, out: &mut PartsBuilder) {
-        out.push_all(self.floor_record().into_iter().chain(self.boundaries_record()));
+        out.push_all(self.first_records());
         out.push_table(&self.streams, |_id, stream| StreamRecord::Stream(Arc::clone(stream)));
         out.push_table(&self.runs, |_key, run| StreamRecord::Run(Arc::clone(run)));
     }
@@ -186,17 +191,6 @@ impl Streams {
 
 /// Writing.
 impl Streams {
-    /// Creates a session's stream if it has none, and sets its retention if one is given.
-    pub(super) fn configure(&mut self, session: &SessionId, events_ms: Option<u64>) {
-        let id = StreamId::Session(session.clone());
-        let retention = Retention::Session(events_ms.unwrap_or(EVENTS_MS_DEFAULT));
-        match self.get(&id) {
-            None => self.insert_stream(Arc::new(Stream::new(id, retention, self.floor))),
-            Some(stream) if events_ms.is_none() || stream.retention == retention => {}
-            Some(_) => self.change(&id, |_streams, stream| stream.retention = retention),
-        }
-    }
-
     /// Stores events of a leased task, except those that a repeated write has stored already.
     pub(super) fn append(
         &mut self,
@@ -257,15 +251,24 @@ impl Streams {
 
     /// Lets a task emit again what it emitted outside steps once its journal had reached `seq`.
     pub(super) fn rewind(&mut self, task: &Task, seq: u64) {
-        let id = stream_of(task);
-        let own = self.runs(&id, 0).filter(|run| run.task == task.id);
-        let counts = own.filter_map(|run| match &run.content {
-            Content::Data(packed) if packed.journal_seq >= seq => Some(packed.outside_steps),
-            Content::Data(_) | Content::End { .. } | Content::Cold(_) => None,
-        });
-        if let Some(count) = counts.min() {
+        if let Some(count) = self.stored_before(task, seq) {
+            let id = stream_of(task);
             self.change(&id, |_streams, stream| stream.outside_steps = (task.id, count));
         }
+    }
+
+    /// Whether the task has stored an event outside steps since its journal reached `seq`.
+    pub(super) fn has_stored_since(&self, task: &Task, seq: u64) -> bool {
+        let stored = self.get(&stream_of(task)).map_or(0, |it| it.stored_outside_steps(task.id));
+        self.stored_before(task, seq).is_some_and(|before| before < stored)
+    }
+
+    /// The task's events outside steps before its journal reached `seq`, if it has later events.
+    fn stored_before(&self, task: &Task, seq: u64) -> Option<u64> {
+        let id = stream_of(task);
+        let own = self.runs(&id, 0).filter(|run| run.task == task.id);
+        let later = own.flat_map(Run::marks).filter(|(journal_seq, _count)| *journal_seq >= seq);
+        later.map(|(_journal_seq, count)| count).min()
     }
 
     fn add_run(
@@ -279,84 +282,7 @@ impl Streams {
         let run = Run { stream: stream.id.clone(), first, task, at, content };
         stream.bytes += run.bytes();
         self.insert_run(Arc::new(run));
-        while stream.bytes > STREAM_BYTES_MAX && self.drop_first(stream) {}
-
-        let is_session = matches!(stream.id, StreamId::Session(_));
-        while is_session && self.warm_memory > WARM_BYTES_MAX && self.drop_first(stream) {}
-    }
-}
-
-/// Retention.
-impl Streams {
-    /// Drops the oldest events while the namespace has more than `space`, or the shard too many.
-    pub(super) fn evict(&mut self, now: Time, namespace: &str, space: u64, uses_disk: bool) {
-        let least = self.oldest.weight().saturating_sub(EVICTED_BYTES_MAX);
-        while self.oldest.weight() > least {
-            let is_over = |share: &&Share<StreamId>| {
-                let first = share.records.get_min();
-                share.weight > space && first.is_some_and(|(at, _id)| *at + CAP_GRACE <= now)
-            };
-            let limited = self.limited(uses_disk);
-            let is_full = limited.weight() > SHARD_BYTES_MAX;
-            let largest = || is_full.then(|| limited.largest(Measure::Weight)).flatten();
-            let share = self.oldest.of(namespace).filter(is_over).or_else(largest);
-            let Some((_at, id)) = share.and_then(|it| it.records.get_min()).cloned() else {
-                return;
-            };
-            self.change(&id, |streams, stream| _ = streams.drop_first(stream));
-        }
-    }
-
-    /// Drops one run, or one empty stream, whose time has come. Returns whether there was any.
-    pub(super) fn expire(&mut self, now: Time) -> bool {
-        let Some((_due, id)) = self.timers.get_min().filter(|(due, _id)| *due <= now).cloned()
-        else {
-            return false;
-        };
-        if self.next_run(&id, 0).is_some() {
-            self.change(&id, |streams, stream| _ = streams.drop_first(stream));
-        } else {
-            self.remove(&id);
-        }
-        true
-    }
-
-    /// Keeps the events of a task that leaves for the archive until its retention ends.
-    pub(super) fn detach(&mut self, task: &Task) {
-        self.change(&StreamId::Task(task.id), |_streams, stream| {
-            if let Retention::Task { until, .. } = &mut stream.retention {
-                *until = task.expires();
-            }
-        });
-    }
-
-    /// Removes a stream, if it exists. Returns the number of its runs.
-    pub(super) fn remove(&mut self, id: &StreamId) -> usize {
-        let runs = self.runs.len();
-        self.change(id, |streams, stream| while streams.drop_first(stream) {});
-        let Some(stream) = self.streams.get(id).cloned() else { return 0 };
-
-        self.reindex(&stream, self.index_keys(&stream), IndexKeys::default());
-        self.streams.remove(id);
-        if matches!(id, StreamId::Session(_)) {
-            // A reader's offset can equal `base`, and must not be valid in a later session.
-            self.set_floor(self.floor.max(stream.base + BLOCK));
-        }
-        self.sum.remove(StreamRecord::Stream(stream).hash());
-        runs - self.runs.len()
-    }
-
-    fn drop_first(&mut self, stream: &mut Stream) -> bool {
-        let last = self.next_run(&stream.id, 0).map(Run::last);
-        let Some(run) = last.and_then(|last| self.remove_run(&stream.id, last)) else {
-            return false;
-        };
-
-        stream.bytes -= run.bytes();
-        stream.expired = stream.expired.max(run.last());
-        let intact = stream.intact.max(block_at(run.first));
-        stream.intact = if run.first == intact + 1 { run.last() } else { intact };
-        true
+        self.trim(stream);
     }
 }
 
@@ -371,6 +297,7 @@ impl Streams {
         match record {
             StreamRecord::Floor(floor) => self.set_floor(floor),
             StreamRecord::Boundaries(boundaries) => self.set_boundaries(boundaries),
+            StreamRecord::KeepsEvents => self.keep_events(),
             StreamRecord::Stream(mut stream) => {
                 if let StreamId::Session(session) = &mut Arc::make_mut(&mut stream).id {
                     *session = share(session);
@@ -404,14 +331,14 @@ impl Streams {
 
     fn insert_run(&mut self, run: Arc<Run>) {
         self.runs.insert((run.stream.clone(), run.last()), Arc::clone(&run));
-        run.data().for_each(|data| count_mentions(&mut self.mentions, data, true));
+        run.data().for_each(|data| self.mentions.count(data, true, || run.stream.clone()));
         self.count_run(&run, true);
         self.sum.add(StreamRecord::Run(run).hash());
     }
 
     fn remove_run(&mut self, id: &StreamId, last: u64) -> Option<Arc<Run>> {
         let run = self.runs.remove(&(id.clone(), last))?;
-        run.data().for_each(|data| count_mentions(&mut self.mentions, data, false));
+        run.data().for_each(|data| self.mentions.count(data, false, || id.clone()));
         self.count_run(&run, false);
         self.sum.remove(StreamRecord::Run(Arc::clone(&run)).hash());
         Some(run)
@@ -451,9 +378,12 @@ impl Streams {
         let first = self.next_run(&stream.id, 0);
         let due = match stream.retention {
             // The current turn keeps its events however long it waits.
-            Retention::Session(ms) => first
-                .filter(|run| run.first < self.open_from(stream))
-                .map(|run| run.at + Duration::from_millis(ms)),
+            Retention::Session(_) | Retention::Chosen(_) => {
+                self.retention_ms(stream).and_then(|ms| {
+                    let ended = first.filter(|run| run.first < self.open_from(stream))?;
+                    Some(ended.at + Duration::from_millis(ms))
+                })
+            }
             // No limit covers an empty stream once its task has left memory.
             Retention::Task { until: Some(_), .. } if first.is_none() => Some(Time::ZERO),
             Retention::Task { until, .. } => until,

@@ -3,35 +3,25 @@
 use std::time::Duration;
 
 use quorate_types::view::Submitted;
-use quorate_types::{Digest, RequestError, Submission, TaskDefinition, TaskId};
+use quorate_types::{Digest, RequestError, Submission, TaskId, TaskSpec};
 
 use super::archive::Fingerprint;
 use super::context::Ctx;
 use super::journals::Journals;
 use super::spec::{Template, body_digest};
 use super::task::Task;
-use crate::command::{BatchedTask, SubmitNonce, TaskBatch};
+use crate::command::{BatchedTask, GraphKeys, SubmitNonce, TaskBatch};
 use crate::limits::check_task_or_turn;
 use crate::outcome::Outcome;
 
 /// Compares two specifications, ignoring the trace id, which differs for every request.
-fn same_but_trace(one: &TaskDefinition, other: &TaskDefinition) -> bool {
-    *one == TaskDefinition { trace: one.trace, ..other.clone() }
-}
-
-/// The treatment of a task whose idempotency key belongs to a graph.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum GraphKeys {
-    /// The task passes for a repetition of the graph's first task. Entries below feature level 26
-    /// must keep this outcome.
-    Shared,
-    /// The task is a conflict.
-    Exclusive,
+fn same_but_trace(one: &TaskSpec, other: &TaskSpec) -> bool {
+    *one == TaskSpec { trace: one.trace, ..other.clone() }
 }
 
 /// Only a client can have uploaded a task's input.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Submitter {
+enum Submitter {
     Client,
     Schedule,
 }
@@ -40,16 +30,6 @@ struct Duplicate {
     id: TaskId,
     /// True if the idempotency key matched, and false if a node proposed the same nonce again.
     by_key: bool,
-}
-
-pub(super) fn submit(
-    cx: &mut Ctx<'_>,
-    journals: &Journals,
-    submissions: Vec<Submission>,
-) -> Outcome {
-    let responses =
-        submissions.into_iter().map(|one| submit_one(cx, journals, one, Submitter::Client));
-    Outcome::Submitted(responses.collect())
 }
 
 pub(super) fn submit_batches(
@@ -82,13 +62,13 @@ pub(super) fn submit_batches(
     Outcome::Submitted(responses)
 }
 
-pub(super) fn submit_one(
+/// Submits the task of a schedule's firing.
+pub(super) fn submit_firing(
     cx: &mut Ctx<'_>,
     journals: &Journals,
     mut submission: Submission,
-    submitter: Submitter,
 ) -> Result<Submitted, RequestError> {
-    submit_like(cx, journals, &mut submission, &mut None, GraphKeys::Shared, submitter)
+    submit_like(cx, journals, &mut submission, &mut None, GraphKeys::Shared, Submitter::Schedule)
 }
 
 /// Submits a task, and takes its input and key. The first new task of a batch sets `template`.
@@ -101,7 +81,7 @@ fn submit_like(
     submitter: Submitter,
 ) -> Result<Submitted, RequestError> {
     let Submission { ref mut spec, nonce, counts_lost, delay_ms } = *submission;
-    check_task_or_turn(spec)?;
+    check_task_or_turn(spec, cx.streams.keeps_events())?;
     if delay_ms > 0 {
         // A repetition counts from the first submission, so that it has the same spec.
         let first = cx.tasks().by_key(spec).and_then(|id| cx.task(id));
@@ -116,6 +96,7 @@ fn submit_like(
         }
         return Ok(Submitted { id, existed: by_key });
     }
+    journals.check_dead_letters(cx, &spec.namespace)?;
     cx.admit(spec, journals.open_bytes())?;
     if submitter == Submitter::Client {
         cx.note_input(&spec.input);
@@ -129,7 +110,7 @@ fn submit_like(
 fn prior(
     cx: &Ctx<'_>,
     journals: &Journals,
-    spec: &TaskDefinition,
+    spec: &TaskSpec,
     nonce: SubmitNonce,
     body: Digest,
     graph_keys: GraphKeys,

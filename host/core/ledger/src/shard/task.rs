@@ -2,6 +2,7 @@
 
 mod attempt;
 mod attestation;
+mod cancel;
 mod delay;
 mod recovery;
 mod run;
@@ -10,13 +11,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use quorate_types::agent::VersionTie;
 use quorate_types::attestation::{Attestation, Attester};
-use quorate_types::task_info::TaskInfo;
-use quorate_types::view::{Decision, LeaseView};
+use quorate_types::task::RETENTION_MS_DEFAULT;
+use quorate_types::view::{Decision, LeaseView, TaskView};
 use quorate_types::{
-    AgentId, Digest, EventKind, Incarnation, NodeId, Payload, PolicyEpoch, Requirements,
-    TaskDefinition, TaskId, TaskState, Time, Token,
+    AgentId, Digest, EventKind, Incarnation, NodeId, Payload, PolicyEpoch, Requirements, TaskId,
+    TaskSpec, TaskState, Time, Token,
 };
 
 pub(crate) use self::attempt::SUSPENDED;
@@ -26,6 +26,7 @@ use super::spec::{Spec, SpecCache, body_digest};
 use crate::clock::{CivilClock, ClockOffset};
 use crate::limits::DECISIONS_MAX;
 use crate::set_hash::{Canonical, HashWriter, RecordHash, canonical};
+pub(crate) use cancel::Unlimited;
 
 /// The memory of a finished record and its index keys, apart from its inline content.
 pub(super) const RECORD_BYTES: u64 = 800;
@@ -256,9 +257,7 @@ impl Task {
         excluded_nodes.sort_unstable();
         excluded_nodes.dedup();
 
-        let queue = &self.spec.queue;
-        let tie = self.run().tie.clone();
-        let tie = tie.map(|version| Box::new(VersionTie { version, queue: queue.clone() }));
+        let tie = self.run().version_tie(&self.spec.queue).map(Box::new);
 
         let wanted = (!excluded_nodes.is_empty() || tie.is_some()).then(|| {
             Arc::new(Requirements {
@@ -329,10 +328,25 @@ impl Task {
         [self.spec.deadline().map(|at| offset.undo(at)), queue].into_iter().flatten().min()
     }
 
-    /// The end of a finished task's retention.
+    /// Whether the task's owner has set a retention.
+    pub(crate) fn has_retention(&self) -> bool {
+        self.spec.retention_ms != RETENTION_MS_DEFAULT
+    }
+
+    /// Whether the task has finished, and stays until it is retried or removed.
+    pub(crate) fn is_kept(&self) -> bool {
+        self.recovery().is_kept
+    }
+
+    /// Whether the task is a dead letter that is kept, or about to be.
+    pub(crate) fn is_lasting_dead_letter(&self) -> bool {
+        self.state() == TaskState::DeadLetter && !self.has_retention()
+    }
+
+    /// The end of a finished task's retention, unless the task is kept.
     pub(crate) fn expires(&self) -> Option<Time> {
         let retention = std::time::Duration::from_millis(self.spec.retention_ms);
-        self.finished().map(|at| at + retention)
+        self.finished().filter(|_at| !self.is_kept()).map(|at| at + retention)
     }
 
     pub(crate) fn result(&self) -> Option<&Payload> {
@@ -352,14 +366,19 @@ impl Task {
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
 
-    /// The memory that archiving the task would free, apart from its journal.
+    /// The memory that archiving a completed task would free, apart from its journal.
     pub(super) fn archivable_bytes(&self) -> Option<u64> {
-        let is_kept = self.result().is_some() && self.spec.retention_ms >= RETENTION_MS_MIN;
-        is_kept.then(|| RECORD_BYTES + self.inline_bytes())
+        let lasts = self.spec.retention_ms >= RETENTION_MS_MIN && !self.is_kept();
+        (self.result().is_some() && lasts).then(|| self.memory())
+    }
+
+    /// An estimate of a finished task's memory, apart from its journal.
+    pub(super) fn memory(&self) -> u64 {
+        RECORD_BYTES + self.inline_bytes()
     }
 
     /// Replaces the specification. The task keeps its nonce.
-    pub(super) fn respecify(&mut self, spec: TaskDefinition, specs: &mut SpecCache) {
+    pub(super) fn respecify(&mut self, spec: TaskSpec, specs: &mut SpecCache) {
         self.body = body_digest(&spec);
         self.spec = specs.compact(spec, self.spec.nonce());
     }
@@ -382,8 +401,8 @@ impl Task {
         }
     }
 
-    pub(crate) fn view(&self, clock: &CivilClock) -> TaskInfo {
-        TaskInfo {
+    pub(crate) fn view(&self, clock: &CivilClock) -> TaskView {
+        TaskView {
             id: self.id,
             spec: self.spec.expand(),
             state: self.state(),

@@ -1,6 +1,8 @@
 //! A persistent set of tasks, ordered by a key and then by id. Ids are consecutive, so the set holds
 //! them in bitmaps of 64. A backlog then takes under a byte per task, and its tree stays shallow.
 
+use std::ops::RangeInclusive;
+
 use imbl::OrdMap;
 
 use quorate_types::TaskId;
@@ -101,6 +103,22 @@ impl<K: Ord + Copy> TaskSet<K> {
 
     pub(super) fn blocks(&self) -> impl Iterator<Item = Block<K>> {
         self.blocks.iter().map(|(&(key, number), &bits)| Block { key, number, bits })
+    }
+
+    /// The blocks of one key that `ids` touch.
+    pub(super) fn blocks_of(
+        &self,
+        key: K,
+        ids: RangeInclusive<TaskId>,
+    ) -> impl DoubleEndedIterator<Item = Block<()>> {
+        let keys = (key, ids.start().0 / WIDTH)..=(key, ids.end().0 / WIDTH);
+        self.blocks.range(keys).map(|(&(_key, number), &bits)| Block { key: (), number, bits })
+    }
+
+    /// The tasks of a block that the set has under `key`.
+    pub(super) fn intersect(&self, key: K, block: Block<()>) -> Block<()> {
+        let known = self.blocks.get(&(key, block.number)).copied().unwrap_or(0);
+        Block { bits: block.bits & known, ..block }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (K, TaskId)> {

@@ -2,6 +2,7 @@
 //! a function of the task's record, so a restored ledger rebuilds the same indexes.
 
 mod identities;
+mod labels;
 mod runs;
 
 use std::sync::Arc;
@@ -9,12 +10,13 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use quorate_types::doctor::Evictions;
-use quorate_types::{Faults, RequestError, TaskDefinition, TaskId, TaskState, Time};
+use quorate_types::{Faults, RequestError, TaskId, TaskSpec, TaskState, Time};
 
 use self::identities::Identities;
+use self::labels::Labels;
 use self::runs::Runs;
 use super::hint::Hint;
-use super::shares::Shares;
+use super::shares::{Shares, is_small_user, limit_for_small_users};
 use super::task::Task;
 use super::task_set::TaskSet;
 use super::transition::Transition;
@@ -48,6 +50,11 @@ impl TasksByState {
         }
     }
 
+    fn unfinished(&self) -> u64 {
+        let states = TaskState::ALL.into_iter().filter(|state| !state.is_final());
+        states.map(|state| self.of(state).len()).sum()
+    }
+
     fn of_mut(&mut self, state: TaskState) -> &mut TaskSet {
         let [queued, leased, retrying, completed, dead, cancelled] = &mut self.sets;
         match state {
@@ -64,12 +71,17 @@ impl TasksByState {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct TaskIndex {
     identities: Identities,
+    labels: Labels,
     by_state: OrdMap<Arc<str>, TasksByState>,
     runs: Runs,
     /// Tasks with a deadline or a queue timeout, by the time that it passes.
     due: OrdSet<(Time, TaskId)>,
     /// Finished tasks, by the end of their retention, and weighed by their inline content.
     expires: Shares,
+    /// Finished tasks that do not expire, by the time of their end, and weighed by their memory.
+    kept: Shares,
+    /// The dead letters without a retention that are not kept yet.
+    to_keep: TaskSet,
     open_bytes: u64,
     /// The memory of the tasks that could be archived.
     completed_bytes: u64,
@@ -80,8 +92,10 @@ impl TaskIndex {
         let Transition { before, after, offset, .. } = *transition;
         if let Some(task) = transition.added() {
             self.identities.insert(task);
+            self.labels.insert(task);
         } else if let Some(task) = transition.purged() {
             self.identities.remove(task);
+            self.labels.remove(task);
         }
 
         let due = |task: &Task| Some((task.due(offset)?, task.id));
@@ -119,13 +133,23 @@ impl TaskIndex {
         self.completed_bytes =
             if present { self.completed_bytes + memory } else { self.completed_bytes - memory };
 
+        let namespace = &task.spec.namespace;
         let bytes = task.inline_bytes();
-        match task.expires() {
-            Some(at) => {
-                self.expires.count(&task.spec.namespace, Some((at, task.id)), bytes, present)
+        match (task.expires(), task.finished()) {
+            (Some(at), _) => self.expires.count(namespace, Some((at, task.id)), bytes, present),
+            (None, Some(at)) => {
+                self.kept.count(namespace, Some((at, task.id)), task.memory(), present);
             }
-            None if present => self.open_bytes += bytes,
-            None => self.open_bytes = self.open_bytes.saturating_sub(bytes),
+            (None, None) if present => self.open_bytes += bytes,
+            (None, None) => self.open_bytes = self.open_bytes.saturating_sub(bytes),
+        }
+
+        if task.is_lasting_dead_letter() && !task.is_kept() {
+            if present {
+                self.to_keep.insert((), task.id)
+            } else {
+                self.to_keep.remove((), task.id)
+            }
         }
     }
 }
@@ -138,6 +162,7 @@ pub(super) struct TaskCounters {
     pub(super) completions: u64,
     pub(super) limits: Option<TaskLimits>,
     pub(super) evictions: Option<Arc<Evictions>>,
+    pub(super) keeps_dead_letters: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -181,7 +206,7 @@ impl Tasks {
     }
 
     /// The task that has the idempotency key of `spec`.
-    pub(super) fn by_key(&self, spec: &TaskDefinition) -> Option<TaskId> {
+    pub(super) fn by_key(&self, spec: &TaskSpec) -> Option<TaskId> {
         self.with_key(&spec.namespace, spec.idempotency_key.as_deref()?)
     }
 
@@ -189,8 +214,12 @@ impl Tasks {
         self.index.identities.by_key(namespace, key)
     }
 
-    pub(super) fn by_nonce(&self, nonce: SubmitNonce) -> Option<TaskId> {
+    pub(crate) fn by_nonce(&self, nonce: SubmitNonce) -> Option<TaskId> {
         self.index.identities.by_nonce(nonce)
+    }
+
+    pub(super) const fn labels(&self) -> &Labels {
+        &self.index.labels
     }
 
     /// The tasks of each namespace that has any.
@@ -201,6 +230,22 @@ impl Tasks {
     /// Finished tasks, by the end of their retention, and weighed by their inline content.
     pub(crate) const fn finished(&self) -> &Shares {
         &self.index.expires
+    }
+
+    /// Finished tasks that do not expire, by the time of their end, and weighed by their memory.
+    pub(crate) const fn kept(&self) -> &Shares {
+        &self.index.kept
+    }
+
+    /// Whether the shard has applied `KeepDeadLetters`.
+    pub(crate) const fn keeps_dead_letters(&self) -> bool {
+        self.counters.keeps_dead_letters
+    }
+
+    /// A dead letter that has yet to be marked as kept.
+    pub(super) fn next_to_keep(&self) -> Option<TaskId> {
+        let first = self.index.to_keep.iter().next().map(|((), id)| id);
+        first.filter(|_id| self.keeps_dead_letters())
     }
 
     pub(crate) const fn runs(&self) -> &Runs {
@@ -293,6 +338,35 @@ impl Tasks {
         self.check_within(self.limits(), 1, journal_bytes)
     }
 
+    /// Checks the capacity for a new submission. The largest namespaces are refused first.
+    pub(super) fn check_submission(
+        &self,
+        namespace: &str,
+        journal_bytes: u64,
+    ) -> Result<(), RequestError> {
+        let Err(full) = self.check_capacity(journal_bytes) else { return Ok(()) };
+
+        let own = self.index.by_state.get(namespace).map_or(0, TasksByState::unfinished);
+        let is_small = is_small_user(own, self.open_count(), self.index.by_state.len());
+        if !(is_small && self.keeps_dead_letters()) {
+            return Err(full);
+        }
+        self.check_within(self.limits().map(limit_for_small_users), 1, journal_bytes)
+    }
+
+    /// Checks the capacity for the retry of a finished task that is in memory.
+    pub(super) fn check_retry_capacity(&self, journal_bytes: u64) -> Result<(), RequestError> {
+        if self.keeps_dead_letters() { Ok(()) } else { self.check_capacity(journal_bytes) }
+    }
+
+    /// Checks the capacity for a page of dead letters from disk, all of which might not fit in memory.
+    /// A configured limit below the default does not hold them back.
+    pub(super) fn check_return_capacity(&self, journal_bytes: u64) -> Result<(), RequestError> {
+        let default = TaskLimits::DEFAULT.map(|limit| 2 * limit);
+        self.check_workflow_capacity(1, journal_bytes)
+            .or_else(|_full| self.check_within(default, 1, journal_bytes))
+    }
+
     /// Checks the capacity for children or a signal. Running workflows get twice the limits, because a
     /// shard that is full of parents empties only if their children are admitted.
     pub(crate) fn check_workflow_capacity(
@@ -300,10 +374,9 @@ impl Tasks {
         children: u64,
         journal_bytes: u64,
     ) -> Result<(), RequestError> {
-        let TaskLimits { open_max, open_bytes_max } = self.limits();
-        let [open_max, open_bytes_max] = [open_max, open_bytes_max].map(|it| it.saturating_mul(2));
+        let limits = self.limits().map(|limit| limit.saturating_mul(2));
         // A write is atomic, so all its children are admitted if one is.
-        self.check_within(TaskLimits { open_max, open_bytes_max }, children, journal_bytes)
+        self.check_within(limits, children, journal_bytes)
     }
 
     fn check_within(
@@ -332,7 +405,8 @@ impl Tasks {
     }
 
     fn open_count(&self) -> u64 {
-        u64::try_from(self.records.len() - self.index.expires.len()).unwrap_or(u64::MAX)
+        let finished = self.index.expires.len() + self.index.kept.len();
+        u64::try_from(self.records.len() - finished).unwrap_or(u64::MAX)
     }
 }
 
@@ -392,6 +466,10 @@ impl Tasks {
     pub(super) fn count_evictions(&mut self, latest: Evictions) {
         let tasks = self.evictions().map_or(0, |earlier| earlier.tasks) + latest.tasks;
         self.counters.evictions = Some(Arc::new(Evictions { tasks, ..latest }));
+    }
+
+    pub(super) const fn keep_dead_letters(&mut self) {
+        self.counters.keeps_dead_letters = true;
     }
 
     pub(super) const fn set_limits(&mut self, limits: TaskLimits) {

@@ -1,6 +1,6 @@
 //! Moves the lines of sessions along.
 //!
-//! Only a session's *current* turn can be leased, and only while the session's state is in memory.
+//! Only a session's *current* turn can be leased, and only while no shared part of the state is on disk.
 //! The others are suspended, so they cost the queues and the leader nothing. A turn is created or
 //! retried like any task, and [`follow_up`] puts it in its place before the command ends.
 
@@ -10,9 +10,10 @@ use quorate_types::session::{SessionId, SessionSettings, TURNS_MAX};
 use quorate_types::{EventKind, RequestError, TaskId};
 
 use super::context::Ctx;
-use super::journals::{CancelKind, Journals};
+use super::journals::Journals;
 use super::sessions::place_of;
 use super::task::{Phase, Task};
+use crate::command::CancelKind;
 use crate::limits::{SWEEP_MAX, check_settings, check_task_or_turn};
 use crate::outcome::{Outcome, StepResult};
 
@@ -62,9 +63,14 @@ pub(super) fn on_changed(cx: &mut Ctx<'_>, journals: &mut Journals, turn: TaskId
 
 /// Records the end of a turn that is about to be purged, which may have ended in this very command.
 pub(super) fn before_purge(cx: &mut Ctx<'_>, journals: &mut Journals, turn: TaskId) {
-    let session = cx.task(turn).and_then(|task| task.spec.session());
-    if session.is_some_and(|id| current(cx, id) == Some(turn)) {
+    let Some(id) = cx.task(turn).and_then(|task| task.spec.session()).cloned() else { return };
+    if current(cx, &id) == Some(turn) {
         on_changed(cx, journals, turn);
+    }
+
+    let last_run = cx.store.sessions().get(&id).and_then(|session| session.last_run);
+    if last_run.is_some_and(|(_due, last)| last == turn) {
+        cx.store.sessions_mut().drop_displaced(&id, cx.kv);
     }
 }
 
@@ -76,7 +82,8 @@ fn current(cx: &Ctx<'_>, id: &SessionId) -> Option<TaskId> {
 fn resume_current(cx: &mut Ctx<'_>, journals: &Journals, id: &SessionId) {
     let Some(turn) = current(cx, id) else { return };
 
-    let paused = journals.paused_within(turn, cx.tasks()).take(SWEEP_MAX);
+    let paused = journals.paused_within(turn, cx.tasks());
+    let paused = paused.filter(|task| !task.run().until_retry).take(SWEEP_MAX);
     for task in paused.map(|task| Task::clone(task)).collect::<Vec<_>>() {
         cx.start_over(task, Phase::Queued, "its session got a message");
     }
@@ -179,14 +186,19 @@ pub(super) fn fire_timer(cx: &mut Ctx<'_>, journals: &mut Journals) -> Option<us
     Some(1)
 }
 
-/// Skips time in a namespace, also for its delayed turns, and starts those that are due then.
+/// Skips time in a namespace. If that includes its delayed turns, starts those that are due then.
 pub(super) fn skip_time(
     cx: &mut Ctx<'_>,
     journals: &mut Journals,
     namespace: &str,
     ms: u64,
+    includes_turns: bool,
 ) -> StepResult {
-    let delayed = cx.store.sessions().delayed_in(namespace, cx.at.now);
+    let delayed = if includes_turns {
+        cx.store.sessions().delayed_in(namespace, cx.at.now)
+    } else {
+        Vec::new()
+    };
     let skipped = journals.skip_time(cx, namespace, ms, &delayed)?;
 
     for (_due, turn) in delayed.into_iter().take(SWEEP_MAX) {
@@ -199,7 +211,8 @@ pub(super) fn skip_time(
 
 /// Creates the turns that another shard has sent. Their sender has checked the limits.
 pub(super) fn deliver(cx: &mut Ctx<'_>, Delivery { from, messages }: Delivery) -> StepResult {
-    messages.iter().try_for_each(|(_number, turn)| check_task_or_turn(&turn.spec))?;
+    let keeps_events = cx.streams.keeps_events();
+    messages.iter().try_for_each(|(_number, turn)| check_task_or_turn(&turn.spec, keeps_events))?;
 
     for (number, turn) in messages {
         if cx.outbox.receive(from, number) || cx.faults.injected().send_doubled {
@@ -236,7 +249,7 @@ pub(super) fn stop(
 }
 
 pub(super) fn configure(cx: &mut Ctx<'_>, id: &SessionId, settings: SessionSettings) -> StepResult {
-    check_settings(settings)?;
+    check_settings(settings, cx.streams.keeps_events())?;
     cx.store.sessions().get(id).ok_or_else(|| id.not_found())?;
 
     cx.open_session(id, settings);

@@ -155,7 +155,7 @@ fn restore_header(
             |ledger, rest| read(rest).map(|record| ledger.$machine.$method(record))
         };
     }
-    let sections: [(u64, RestoreRecord); 18] = [
+    let sections: [(u64, RestoreRecord); 21] = [
         (head.nodes, each!(system.restore_node)),
         (head.agents, each!(system.restore_agent)),
         (head.policies, each!(system.restore_policy)),
@@ -178,6 +178,11 @@ fn restore_header(
         (head.stream_records, each!(shard.restore_stream_record)),
         (head.outbox_records, each!(shard.restore_outbox_record)),
         (head.packs, each!(shard.restore_pack)),
+        (head.blob_rights, each!(shard.restore_blob_rights)),
+        (head.attachments, each!(shard.restore_attachment)),
+        (head.blob_uses, |ledger, rest| {
+            ensure(ledger.shard.restore_blob_uses(read(rest)?), "corrupt uses of blobs")
+        }),
     ];
     Ok(sections.into())
 }

@@ -9,13 +9,13 @@ use quorate_types::access::{
     ADMIN_ACTOR, AccessChange, AccessList, InvitationInfo, NewInvitation, NewToken, TokenInfo,
     ValidTokens,
 };
-use quorate_types::feature_level::FEATURE_LEVEL_REVOCATIONS;
 use quorate_types::member::NodeRole;
 use quorate_types::restriction::Restriction;
 use quorate_types::{Digest, Index, NodeId, RequestError, Time};
 
 use super::context::Ctx;
 use super::table::{Item, Stored, Table};
+use crate::feature_level::FEATURE_LEVEL_REVOCATIONS;
 use crate::limits::check_name;
 use crate::outcome::{Outcome, StepResult};
 use crate::stores::{Store, Usage};

@@ -16,7 +16,7 @@ use quorate_types::{AgentId, Faults, Incarnation, Index, RequestError, Time};
 
 pub use self::index::Tag;
 pub(crate) use self::index::{AgentIndex, Kind};
-pub(super) use self::registration::check_sources;
+pub(super) use self::registration::{check_failure_modes, check_sources};
 pub(crate) use self::swarm_index::SwarmIndex;
 pub(super) use self::swarm_index::{SwarmKey, key_of, swarms_of};
 use super::records::{Agent, Retired};

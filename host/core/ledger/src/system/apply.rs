@@ -5,13 +5,10 @@ use std::sync::Arc;
 
 use quorate_types::RequestError;
 use quorate_types::agent::Registration;
-use quorate_types::feature_level::{
-    FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_REGISTRY, FEATURE_LEVEL_WORKERS,
-};
 use quorate_types::plugin::RegistryChange;
 
 use super::System;
-use super::agents::check_sources;
+use super::agents::{check_failure_modes, check_sources};
 use super::audit_rules::audit_note;
 use super::context::Ctx;
 use super::nodes::Hosts;
@@ -19,7 +16,10 @@ use super::swarms::SwarmReview;
 use super::tables::Tables;
 use crate::clock::ApplyAt;
 use crate::command::{Actor, AuditNote, DeploymentCommand, SystemOperation};
-use crate::limits::{check_agent, check_name, check_options, clip};
+use crate::feature_level::{
+    FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_LONG_LABELS, FEATURE_LEVEL_REGISTRY, FEATURE_LEVEL_WORKERS,
+};
+use crate::limits::{check_agent, check_name, check_options};
 use crate::outcome::{Events, Outcome, StepResult};
 
 impl System {
@@ -30,8 +30,8 @@ impl System {
         command: SystemOperation,
         events: &mut Events,
     ) -> Outcome {
-        // From the council's level on, only a proposer bypassing rollouts uses `ActivatePolicy`.
-        let is_direct = matches!(command, SystemOperation::ActivatePolicy(_));
+        // From the council's level on, only a proposer bypassing rollouts uses this command.
+        let is_direct = matches!(command, SystemOperation::ActivatePolicyV1(_));
         let audit_from = if is_direct { FEATURE_LEVEL_COUNCIL } else { FEATURE_LEVEL_REGISTRY };
         let Tables { drains, rotations, .. } = &*self.tables;
         let entry = audit_note(&command, self.membership.list(), drains, rotations);
@@ -113,7 +113,7 @@ impl System {
             }
             SystemOperation::Swarm(change) => swarms.change(at, change, &mut self.agents, drains),
 
-            SystemOperation::ActivatePolicy(activate) => {
+            SystemOperation::ActivatePolicyV1(activate) => {
                 self.slots.activate(cx, activate, council, registry, deployments, hosts)
             }
             SystemOperation::OfferPolicy(offer) => {
@@ -124,6 +124,11 @@ impl System {
             }
             SystemOperation::RevertPolicy(revert) => {
                 self.slots.revert(cx, revert, council, deployments, hosts)
+            }
+            SystemOperation::ReviewPolicy(review) => {
+                self.slots.review(cx, &review);
+                self.slots.withdraw_distrusted(cx, registry, council);
+                Ok(Outcome::Done)
             }
             SystemOperation::RemoveSlot(slot) => self.slots.remove(cx, &slot),
             SystemOperation::ChangeRegistry(change) => self.change_registry(cx, change),
@@ -163,15 +168,13 @@ impl System {
         let Registration { spec, standby_for, plugin, options, profile } = registration;
         check_agent(&spec)?;
         check_options(&options)?;
-        profile.check_at(cx.level)?;
-        check_sources(&options, &profile.sources)?;
-        if let Some(name) =
-            profile.pausing.iter().find(|it| !spec.capabilities.names().contains(it))
-        {
-            let reason =
-                clip(format!("`pausing` names `{name}`, which is not among the capabilities"));
-            return Err(RequestError::Invalid(reason));
+        if cx.level < FEATURE_LEVEL_LONG_LABELS {
+            profile.check_with_short_labels()?;
+        } else {
+            profile.check()?;
         }
+        check_sources(&options, &profile.sources)?;
+        check_failure_modes(&spec, &profile)?;
         plugin.as_deref().map_or(Ok(()), |plugin| check_name("plugin", plugin))?;
         Hosts { nodes: &self.nodes, members: self.membership.list() }.check_host(&spec)?;
 
@@ -188,7 +191,10 @@ impl System {
                 registry.add_publisher(publisher)?;
                 deployments.retry_refused(cx.at.index, hosts);
             }
-            RegistryChange::Distrust(key) => registry.remove_publisher(key)?,
+            RegistryChange::Distrust(key) => {
+                registry.remove_publisher(key)?;
+                self.slots.withdraw_distrusted(cx, registry, council);
+            }
             RegistryChange::Add(release) => registry.add_release(release)?,
             RegistryChange::Remove(name, version) => registry.remove_release(name, version)?,
             RegistryChange::Heed(decision) => {

@@ -28,7 +28,7 @@ pub(super) fn audit_note(
             let digest = policy.digest.short();
             ("apply policy", format!("{} ({digest}) to slot {}", policy.name, policy.slot))
         }
-        SystemOperation::ActivatePolicy(policy) => {
+        SystemOperation::ActivatePolicyV1(policy) => {
             let digest = policy.digest.short();
             ("activate policy", format!("{} ({digest}) in slot {}", policy.name, policy.slot))
         }
@@ -90,6 +90,7 @@ pub(super) fn audit_note(
         | SystemOperation::SeedMembers(_)
         | SystemOperation::ReserveVoters(_)
         | SystemOperation::AdvancePolicy(_)
+        | SystemOperation::ReviewPolicy(_)
         | SystemOperation::Audit(_) => return None,
     };
     Some(AuditNote { operation: operation.to_owned(), subject, denied: None })

@@ -14,7 +14,7 @@ use quorate_types::deployment::{
     DeploymentName, DeploymentSpec, KEPT_VERSIONS_MAX, LoadStatus, NodeReport, Replicas,
     split_replica_name, too_many_versions,
 };
-use quorate_types::error::legacy::NOT_PLACED;
+use quorate_types::error::stored::NOT_PLACED;
 use quorate_types::plugin::{AGENT_SLOT_PREFIX, Version, agent_slot};
 use quorate_types::queue::ScopedName;
 use quorate_types::restriction::Restriction;

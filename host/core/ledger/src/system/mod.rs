@@ -55,13 +55,13 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use quorate_types::Faults;
-use quorate_types::feature_level::FEATURE_LEVEL_FIRST;
 
 use self::agents::Agents;
 use self::members::{MemberList, Membership};
 use self::nodes::Nodes;
 use self::slots::Slots;
 use self::tables::Tables;
+use crate::feature_level::FEATURE_LEVEL_FIRST;
 use crate::limits::Limits;
 use crate::set_hash::{RecordHash, SetHash, canonical};
 

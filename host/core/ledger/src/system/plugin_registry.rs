@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use quorate_types::error::legacy::NOT_TRUSTED;
-use quorate_types::feature_level::FEATURE_LEVEL_CAPABILITIES;
+use quorate_types::error::stored::NOT_TRUSTED;
 use quorate_types::plugin::{PluginOrigin, Publisher, PublisherKey, Release, Trust, Version};
 use quorate_types::{Digest, RequestError};
 
 use super::table::{Item, Stored, Table};
+use crate::feature_level::FEATURE_LEVEL_CAPABILITIES;
 use crate::limits::check_name;
 use crate::stores::{Store, Usage};
 
@@ -65,6 +65,10 @@ impl Registry {
             return Err(RequestError::NotFound(format!("publisher {key}")));
         }
         Ok(())
+    }
+
+    pub(super) fn trusts(&self, key: PublisherKey) -> bool {
+        self.publishers.contains_key(&key)
     }
 
     pub(super) fn add_release(&mut self, release: Release) -> Result<(), RequestError> {

@@ -7,11 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::agent::{AgentOptions, Promoted};
 use quorate_types::deployment::{DeploymentName, DeploymentSpec, NodeReport};
-use quorate_types::error::legacy;
-use quorate_types::feature_level::FEATURE_LEVEL_FAILURE_HANDLING;
-use quorate_types::plugin::Version;
+use quorate_types::error::stored;
+use quorate_types::plugin::{PublisherKey, Version};
 use quorate_types::policy_rules::PolicyRules;
-use quorate_types::policy_slot::{PolicyKind, is_scoped};
+use quorate_types::policy_slot::{OnError, PolicyKind, is_scoped};
 use quorate_types::recovery::Loss;
 use quorate_types::routing::AgentProfile;
 use quorate_types::secret::EncryptedSecret;
@@ -20,6 +19,7 @@ use quorate_types::{
 };
 
 use crate::command::{SLOT_BALANCER, SLOT_FAILURE};
+use crate::feature_level::FEATURE_LEVEL_FAILURE_HANDLING;
 use crate::set_hash::{Canonical, HashWriter, canonical};
 
 /// A registered node.
@@ -129,6 +129,10 @@ impl Canonical for Agent {
             profile.pausing.write(out);
             registered.write(out);
         }
+        if let Some(failing) = &profile.failing {
+            "failing".write(out);
+            failing.write(out);
+        }
         if profile.streamed_bodies {
             "streamed bodies".write(out);
         }
@@ -193,7 +197,7 @@ impl Agent {
 
     /// Whether a promotion ended the agent's incarnation, and the agent has not returned or left.
     pub(crate) fn is_fenced(&self) -> bool {
-        self.retired.as_ref().is_some_and(|retired| legacy::is_fenced(&retired.reason))
+        self.retired.as_ref().is_some_and(|retired| stored::is_fenced(&retired.reason))
     }
 
     pub(crate) fn promotion(&self) -> Option<&Promoted> {
@@ -243,9 +247,42 @@ pub struct Policy {
     /// A balancer's rules.
     #[serde(default, skip_serializing_if = "PolicyRules::is_default")]
     pub rules: PolicyRules,
+    /// The version's signer, or its withdrawal. Requires feature level 28.
+    #[serde(default, skip_serializing_if = "Standing::is_unreviewed")]
+    pub standing: Standing,
+}
+
+/// The trust on which a version of a balancer or a failure policy runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Standing {
+    /// The version was stored below feature level 28, or is an agent or a native default.
+    #[default]
+    Unreviewed,
+    /// The cluster has accepted the version without a signature.
+    Unsigned,
+    /// The version runs for as long as this publisher is trusted.
+    Signed(PublisherKey),
+    /// The version must not run. It stays in its slot, so that its requests fail.
+    Withdrawn,
+}
+
+impl Standing {
+    fn is_unreviewed(&self) -> bool {
+        *self == Self::Unreviewed
+    }
 }
 
 impl Policy {
+    /// Whether no other policy may pick in this version's place.
+    pub fn fails_closed(&self) -> bool {
+        self.rules.on_error == OnError::Reject
+    }
+
+    /// Whether the version is withdrawn, and only keeps other policies out of its slot.
+    pub fn is_withdrawn(&self) -> bool {
+        self.standing == Standing::Withdrawn
+    }
+
     /// The policy of an empty slot: the native default, which has no component. In a scoped slot,
     /// it stands for the policy of the enclosing scope.
     pub(crate) fn native(slot: &str) -> Self {
@@ -263,6 +300,7 @@ impl Policy {
             epoch: PolicyEpoch(0),
             index: Index(0),
             rules: PolicyRules::default(),
+            standing: Standing::Unreviewed,
         }
     }
 }
@@ -282,7 +320,7 @@ canonical!(Retired { at, reason });
 
 impl Canonical for Policy {
     fn write(&self, out: &mut HashWriter) {
-        let Self { slot, name, digest, world, config, epoch, index, rules } = self;
+        let Self { slot, name, digest, world, config, epoch, index, rules, standing } = self;
         slot.write(out);
         name.write(out);
         digest.write(out);
@@ -293,6 +331,9 @@ impl Canonical for Policy {
         // The default rules add nothing, so the digest matches that of older feature levels.
         if !rules.is_default() {
             Digest::of(&quorate_types::cbor::encode(rules)).write(out);
+        }
+        if !standing.is_unreviewed() {
+            Digest::of(&quorate_types::cbor::encode(standing)).write(out);
         }
     }
 }

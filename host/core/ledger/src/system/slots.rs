@@ -7,13 +7,13 @@
 
 mod history;
 mod scopes;
+mod standing;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::OrdMap;
 
-use quorate_types::feature_level::{FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_STAGE_AUDIT};
 use quorate_types::plugin::PluginOrigin;
 use quorate_types::policy_slot::{PolicyKind, PolicySlotName};
 use quorate_types::rollout::{Plan, RolloutEvent, Step};
@@ -27,8 +27,9 @@ use super::council::Council;
 use super::deployments::Deployments;
 use super::nodes::Hosts;
 use super::plugin_registry::Registry;
-use super::records::{Policy, has_default, is_failure_slot};
+use super::records::{Policy, Standing, has_default, is_failure_slot};
 use crate::command::{Activate, Advance, AuditNote, Offer, Revert};
+use crate::feature_level::{FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_STAGE_AUDIT};
 use crate::limits::{check_plan, check_policy, clip, slots_max};
 use crate::outcome::{Outcome, StepResult};
 use crate::set_hash::{RecordHash, SetHash};
@@ -77,6 +78,7 @@ impl Slots {
         &self,
         cx: &Ctx<'_>,
         activate: Activate,
+        origin: Option<&PluginOrigin>,
         council: &Council,
     ) -> Result<Policy, RequestError> {
         let Activate { slot, name, digest, world, config, rules } = activate;
@@ -90,7 +92,9 @@ impl Slots {
         self.check_scope_count(&slot)?;
 
         let epoch = PolicyEpoch(self.last_epoch(&slot).0 + 1);
-        let policy = Policy { slot, name, digest, world, config, epoch, index: cx.at.index, rules };
+        let index = cx.at.index;
+        let standing = Standing::of_new(&slot, origin, cx.level);
+        let policy = Policy { slot, name, digest, world, config, epoch, index, rules, standing };
         council.check_pinned(&policy, cx.level)?;
         Ok(policy)
     }
@@ -150,7 +154,7 @@ impl Slots {
             return self.offer(cx, offer, council, registry, deployments, hosts);
         }
 
-        let policy = self.next_version(cx, activate, council)?;
+        let policy = self.next_version(cx, activate, None, council)?;
         if let Some(same) = self.already_active(&policy) {
             return Ok(same);
         }
@@ -180,7 +184,7 @@ impl Slots {
         let at = cx.at;
         let Offer { activate, plan, origin } = offer;
         check_plan(&plan)?;
-        let policy = self.next_version(cx, activate, council)?;
+        let policy = self.next_version(cx, activate, origin.as_deref(), council)?;
         let mut history = self.history_of(&policy.slot);
         if let Some(rollout) = &history.rollout
             && rollout.current_stage().is_some()
@@ -382,6 +386,7 @@ impl Slots {
         let before = before.filter(|before| {
             !has_default(&history.slot, cx.level) || council.check_pinned(before, cx.level).is_ok()
         });
+        let before = before.filter(|before| !before.is_withdrawn());
         history.before = Some(before.unwrap_or_else(|| Policy::native(&history.slot)));
         history.rollout = (rollout.plan.soak_ms > 0).then_some(rollout);
 

@@ -7,13 +7,13 @@ use std::time::Duration;
 use imbl::OrdMap;
 use quorate_types::agent::{AgentOptions, AgentQuery, LivenessChange, Registration};
 use quorate_types::rng::Rng;
-use quorate_types::{AgentId, AgentSpec, Incarnation, Index, RequestError, TaskDefinition};
+use quorate_types::{AgentId, AgentSpec, Incarnation, Index, RequestError, TaskSpec};
 
 use super::fixture::*;
+use crate::feature_level::{FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_WORKERS};
 use crate::feeds::catch_up;
 use crate::{
-    Adoptions, Agent, AgentFeed, Command, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_WORKERS,
-    Ledger, RetireAgent, ShardCommand, SystemCommand, Tag,
+    Adoptions, Agent, AgentFeed, Command, Ledger, RetireAgent, ShardCommand, SystemCommand, Tag,
 };
 
 fn serving(spec: AgentSpec, queues: &[&str]) -> SystemCommand {
@@ -80,7 +80,7 @@ fn index_feed_and_adoptions_agree_with_scans_on_a_random_history() {
         &[Tag::AnyQueue, Tag::Hosted],
         &[Tag::Node(N1), Tag::Registered],
     ];
-    let (mut world, mut rng) = (World::newest(), Rng::new(3));
+    let (mut world, mut rng) = (World::with_node(), Rng::new(3));
     let (mut feed, mut adoptions) = (AgentFeed::default(), Adoptions::default());
     let mut copy = BTreeMap::new();
     for step in 0..800 {
@@ -115,14 +115,14 @@ fn index_feed_and_adoptions_agree_with_scans_on_a_random_history() {
 
 #[test]
 fn ten_thousand_agents_register_and_are_paged_without_gaps() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     let mut feed = AgentFeed::default();
     for number in 0..10_000_u64 {
         let capabilities = [format!("a{}", number % 10), format!("b{}", number / 10 % 10)];
         let capabilities = capabilities.each_ref().map(String::as_str);
         let spec = agent(&format!("w{number}"), N1, Incarnation(1), &capabilities);
         // Bypass the fixture, which recomputes the digest after each entry.
-        let entry = Command::from(SystemCommand::RegisterAgent(spec)).encode(world.now);
+        let entry = Command::from(registration(spec)).encode(world.now);
         world.ledger.apply(Index(100 + number), &entry).expect("a valid entry");
         assert_eq!(feed.poll(&world.ledger).len(), 1);
     }
@@ -176,14 +176,14 @@ fn feed_compares_only_the_neighbours_of_a_change() {
 
 #[test]
 fn tasks_are_found_by_queue_through_delays_leases_and_snapshots() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     world.apply(serving(worker("named"), &["a", "unused"]));
     world.adopt();
-    let queued = |queue: &str| TaskDefinition { queue: queue.to_owned(), ..task(&["work"]) };
+    let queued = |queue: &str| TaskSpec { queue: queue.to_owned(), ..task(&["work"]) };
     let other = world.submit(queued("b"));
     let first = world.submit(queued("a"));
     let not_before = Some(world.now + Duration::from_secs(1));
-    let delayed = world.submit(TaskDefinition { not_before, ..queued("a") });
+    let delayed = world.submit(TaskSpec { not_before, ..queued("a") });
     let wanted = queued("a").requirements();
     let ready = |world: &World, queue| -> Vec<_> {
         world.ledger.ready_in(&wanted, queue, world.now).map(|task| task.id).collect()
@@ -215,7 +215,7 @@ fn options_need_their_feature_level_and_are_validated() {
     let many: BTreeSet<String> = (0..65).map(|number| format!("q{number}")).collect();
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
     for queues in [&[""][..], &many[..]] {
-        let error = World::newest().refusal(serving(worker("w"), queues));
+        let error = World::with_node().refusal(serving(worker("w"), queues));
         assert!(matches!(&error, RequestError::Invalid(why) if why.contains("queue")), "{error}");
     }
 }

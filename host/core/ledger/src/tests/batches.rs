@@ -2,7 +2,7 @@
 
 use quorate_types::idempotency::Idempotency;
 use quorate_types::{
-    Digest, Faults, Index, Submission, TaskDefinition, TaskId, TaskState, Time, Token, TraceId,
+    Digest, Faults, Index, Submission, TaskId, TaskSpec, TaskState, Time, Token, TraceId,
 };
 
 use super::fixture::{N1, World, assignment, complete, task, text};
@@ -11,7 +11,7 @@ use crate::{
 };
 
 fn submit(capability: &str, nonce: u64) -> ShardCommand {
-    ShardCommand::Submit(vec![Submission::new(task(&[capability]), (2, 1, nonce))])
+    ShardCommand::submit(vec![Submission::new(task(&[capability]), (2, 1, nonce))])
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn batch_has_the_outcomes_events_and_state_of_its_commands() {
 }
 
 /// Neighbours that share a template, that differ in one field of it, or that are refused.
-fn mixed_submissions() -> Vec<Submission> {
+pub(super) fn mixed_submissions() -> Vec<Submission> {
     let changes: [&dyn Fn(&mut Submission); 8] = [
         &|_one| {},
         &|one| one.spec.queue = "other".to_owned(),
@@ -59,7 +59,7 @@ fn mixed_submissions() -> Vec<Submission> {
             let number = u64::try_from(all.len()).expect("few");
             let idempotency_key = key.map(|key| format!("{kind}-{key}"));
             let (input, trace) = (text(input), TraceId(number.into()));
-            let spec = TaskDefinition { input, idempotency_key, trace, ..task(&["x"]) };
+            let spec = TaskSpec { input, idempotency_key, trace, ..task(&["x"]) };
             let mut one = Submission::new(spec, (2, 1, number));
             change(&mut one);
             all.push(one);
@@ -69,15 +69,16 @@ fn mixed_submissions() -> Vec<Submission> {
 }
 
 #[test]
-fn tasks_with_a_template_have_the_outcomes_events_and_state_of_plain_submissions() {
+fn tasks_with_a_template_have_the_outcomes_events_and_state_of_separate_tasks() {
     let (mut plain, mut shared) = (World::new(), World::new());
     let all = mixed_submissions();
     assert_eq!(TaskBatch::group(all.clone()).len(), 8);
     // The second round repeats tasks of the first, at a later time and between new ones.
-    for round in [all.iter().step_by(2).cloned().collect(), all] {
-        let expected = plain.apply(ShardCommand::Submit(round.clone()));
+    for round in [Vec::from_iter(all.iter().step_by(2).cloned()), all] {
+        let separate = round.iter().flat_map(|one| TaskBatch::group(vec![one.clone()]));
+        let expected = plain.apply(ShardCommand::SubmitTasks(separate.collect()));
         assert!(!expected.events.is_empty());
-        assert_eq!(shared.apply(ShardCommand::SubmitBatches(TaskBatch::group(round))), expected);
+        assert_eq!(shared.apply(ShardCommand::submit(round)), expected);
         assert_eq!(shared.ledger.snapshot(), plain.ledger.snapshot());
         for world in [&mut plain, &mut shared] {
             world.now.0 += 1_000;
@@ -87,13 +88,10 @@ fn tasks_with_a_template_have_the_outcomes_events_and_state_of_plain_submissions
 
 #[test]
 fn log_holds_a_template_once() {
-    let spec = TaskDefinition { content_type: "text/peculiar".to_owned(), ..task(&["x"]) };
+    let spec = TaskSpec { content_type: "text/peculiar".to_owned(), ..task(&["x"]) };
     let all = (0..100).map(|number| Submission::new(spec.clone(), (2, 1, number))).collect();
-    let entry = Command::from(ShardCommand::SubmitBatches(TaskBatch::group(all))).encode(Time(1));
+    let entry = Command::from(ShardCommand::submit(all)).encode(Time(1));
     assert_eq!(entry.windows(8).filter(|bytes| bytes == b"peculiar").count(), 1);
-    let older = Faults::none().with(|bugs| bugs.feature_level_known = Some(24));
-    let error = ApplyError::Level { raised: 25, known: 24 };
-    assert_eq!(Ledger::new(&older).apply(Index(1), &entry), Err(error));
 }
 
 #[test]
@@ -148,7 +146,4 @@ fn malformed_batch_fails_without_changes() {
         assert!(matches!(ledger.apply(Index(1), &entry), Err(ApplyError::Body { .. })));
         assert_eq!(ledger.digest(), before);
     }
-    let older = Faults::none().with(|bugs| bugs.feature_level_known = Some(15));
-    let error = ApplyError::Level { raised: 16, known: 15 };
-    assert_eq!(Ledger::new(&older).apply(Index(1), &whole), Err(error));
 }

@@ -7,10 +7,10 @@ use quorate_types::deployment::{DeploymentName, DeploymentSpec};
 use quorate_types::idempotency::{Idempotency, KeyOwner};
 use quorate_types::kv::{KvOperation, KvRequest, LockKind, LockOp, Op, OperationResult, RequestId};
 use quorate_types::queue::ScopedName;
-use quorate_types::quota::{QuotaChange, QuotaRule, StoredAmounts};
-use quorate_types::schedule::ScheduleDefinition;
+use quorate_types::quota::{Quota, QuotaChange, StoredAmounts};
+use quorate_types::schedule::ScheduleSpec;
 use quorate_types::swarm::SwarmChange;
-use quorate_types::{AgentSpec, Digest, RequestError, TaskDefinition};
+use quorate_types::{AgentSpec, Digest, RequestError, TaskSpec};
 
 use super::fixture::{World, joiner, worker};
 use crate::{
@@ -18,14 +18,14 @@ use crate::{
 };
 
 fn change(name: &str, edit: impl FnOnce(&mut StoredAmounts)) -> Box<QuotaChange> {
-    let mut quota = QuotaRule::default();
+    let mut quota = Quota::default();
     edit(&mut quota.stored);
     let quota = Some(quota).filter(|it| !it.stored.is_empty());
     Box::new(QuotaChange { id: ScopedName::new("team", name), quota, is_confined: false })
 }
 
 fn capped(edit: impl FnOnce(&mut StoredAmounts)) -> World {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     assert_eq!(world.outcome(ShardCommand::ChangeQuota(change("caps", edit), 1)), Outcome::Done);
     world
 }
@@ -75,7 +75,7 @@ fn keys_and_their_bytes_are_capped() {
 
 #[test]
 fn lowest_cap_holds_and_shards_divide_it() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     for (name, keys) in [("high", 9), ("low", 3)] {
         world.apply(Command::ChangeCaps(change(name, |it| it.keys = Some(keys)), 2));
     }
@@ -134,8 +134,8 @@ fn schedules_are_capped() {
     let mut world = capped(|it| it.schedules = Some(1));
     let added =
         [("team", "a"), ("team", "a"), ("team", "b"), ("teams", "b")].map(|(namespace, name)| {
-            let task = TaskDefinition { namespace: namespace.into(), ..TaskDefinition::default() };
-            let spec = ScheduleDefinition::new(name, "* * * * *", task);
+            let task = TaskSpec { namespace: namespace.into(), ..TaskSpec::default() };
+            let spec = ScheduleSpec::new(name, "* * * * *", task);
             world.outcome(ShardCommand::Schedule(ScheduleCommand::Add(Box::new(spec))))
                 == Outcome::Done
         });
@@ -184,7 +184,7 @@ fn swarms_are_capped_and_worker_nodes_never_see_a_refused_command() {
 
 #[test]
 fn deployment_cap_is_not_divided_and_allows_a_replacement() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     let cap = Command::ChangeCaps(change("caps", |it| it.deployments = Some(2)), 4);
     assert_eq!(cap.level(), 26);
     world.apply(cap);

@@ -63,7 +63,7 @@ fn system_commands() -> Samples<SystemCommand> {
         "retire-agent" => RetireAgent(RetireAgent {
             agent: AGENT, incarnation: INCARNATION, reason: "why".into(),
         }),
-        "activate-policy" => ActivatePolicy(activate()),
+        "activate-policy" => ActivatePolicyV1(activate()),
         "raise-feature-level" => RaiseFeatureLevel(9),
         "seed-members" => SeedMembers(vec![member()]),
         "admit-member" => AdmitMember(member()),
@@ -91,7 +91,7 @@ fn system_commands() -> Samples<SystemCommand> {
             operation: "apply".into(), subject: "fewest".into(), denied: Some("why".into()),
         }),
         "set-capabilities" => SetCapabilities(SetCapabilities {
-            agent: AGENT, incarnation: INCARNATION, capabilities: capabilities(),
+            agent: AGENT, incarnation: INCARNATION, capabilities: capabilities(), version: None,
         }),
         "cluster" => Cluster(ClusterCommand::Drain(NODE, false)),
         "deployment" => Deployment(crate::DeploymentCommand::Place(Vec::new())),
@@ -103,6 +103,9 @@ fn system_commands() -> Samples<SystemCommand> {
             replaces: encrypted_secret().without_ciphertext(),
             value: encrypted_secret(),
         }]),
+        "review-policy" => ReviewPolicy(crate::Review {
+            slot: "balancer".into(), epoch: EPOCH, publisher: Some(PUBLISHER), reads_request: true,
+        }),
         "remove-slot" => RemoveSlot("balancer/capability=llm".into()),
         "register" => Register(registration()),
         "register-with-profile" => Register(quorate_types::agent::Registration {
@@ -211,6 +214,8 @@ fn shard_commands() -> Samples<ShardCommand> {
         attester,
         version: None,
         pauses: false,
+        pauses_once_begun: false,
+        checks_replay: false,
     };
     let adoption = |status| AgentAdoption {
         agent: AGENT,
@@ -241,26 +246,37 @@ fn shard_commands() -> Samples<ShardCommand> {
     let anonymous =
         KvRequest { namespace: "team".into(), request_id: None, operations: Vec::new() };
     variants!(ShardCommand;
-        "submit" => Submit(submissions()),
-        "submit-batches" => SubmitBatches(crate::TaskBatch::group(batched_submissions())),
+        "submit" => SubmitTasksV1(submissions()),
+        "submit-batches" => SubmitTasksV2(crate::TaskBatch::group(batched_submissions())),
         "submit-tasks" => SubmitTasks(crate::TaskBatch::group(batched_submissions())),
-        "write-with-notes" => WriteWithNotes(noted_write()),
-        "write-with-ancestors" => WriteWithAncestors(noted_write()),
+        "write-with-notes" => WriteJournalV2(noted_write()),
+        "write-with-ancestors" => WriteJournal(noted_write()),
+        "write-beyond-limit" => WriteBeyondLimit(noted_write()),
+        "keep-dead-letters" => KeepDeadLetters,
+        "retry-archived" => RetryArchived(unarchived(), crate::Retry::Task(task())),
+        "retry-archived-from" => RetryArchived(unarchived(), crate::Retry::From(task(), "pay".into())),
+        "retry-listed" => RetryArchived(unarchived(), crate::Retry::Listed {
+            tasks: vec![task()], state: quorate_types::TaskState::DeadLetter, next: Some(task()),
+        }),
         "write-while-leaving" => WriteWhileLeaving(noted_write()),
-        "pause" => Pause(quorate_types::run::Pause { task: task(), token: TOKEN, reason: "why".into() }),
+        "pause" => Pause(quorate_types::run::Pause { task: task(), token: TOKEN, reason: "why".into(), until_retry: false }),
         "resume" => Resume(vec![crate::Resumption { task: task(), attempts: 2, version: Some("v2".into()) }]),
         "retry-paused" => RetryPaused(TaskSelector::Id(task())),
-        "cancel-with-outcome" => CancelWithOutcome(TaskSelector::Id(task()), 1500),
+        "cancel-with-outcome" => CancelTasks(TaskSelector::Id(task()), 1500),
+        "cancel-and-compensate" => CancelAndCompensate(TaskSelector::Id(task())),
+        "pause-until-retry" => Pause(quorate_types::run::Pause { task: task(), token: TOKEN, reason: "why".into(), until_retry: true }),
+        "assign-with-safe-defaults" => Assign(vec![Assignment { pauses_once_begun: true, checks_replay: true, ..assignment(None) }]),
         "stop-turn" => StopTurn(session_id(), task(), true),
         "use-disk" => UseDisk,
-        "skip-time-with-turns" => SkipTimeWithTurns("team".into(), 86_400_000),
+        "keep-events" => KeepEvents,
+        "skip-time-with-turns" => SkipTime("team".into(), 86_400_000),
         "adopt-session-pack" => AdoptSessionPack(session_pack()),
         "thaw-journal" => ThawJournal(TaskId(5), vec![("step".to_owned(), "value".into())]),
         "thaw-state" => ThawState(session_id(), vec![("key".to_owned(), "value".into())]),
         "submit-turns" => SubmitTasks(crate::TaskBatch::group(vec![turn()])),
-        "write-with-events" => WriteWithNotes(sending_write()),
-        "finish-turn" => Finish { namespace: None, attempts: vec![(end_of_turn(), None)] },
-        "finish-or-defer" => FinishOrDefer { namespace: None, attempts: vec![(end_of_turn(), None)] },
+        "write-with-events" => WriteJournalV2(sending_write()),
+        "finish-turn" => FinishV1 { namespace: None, attempts: vec![(end_of_turn(), None)] },
+        "finish-or-defer" => Finish { namespace: None, attempts: vec![(end_of_turn(), None)] },
         "complete-or-defer" => CompleteOrDefer(task(), TOKEN, Default::default()),
         "configure-session" => ConfigureSession(session_id(), SESSION_SETTINGS),
         "remove-session" => RemoveSession(session_id(), true),
@@ -268,7 +284,7 @@ fn shard_commands() -> Samples<ShardCommand> {
         "delivered" => Delivered(quorate_types::GroupId(1), 5),
         "remove-subtrees" => RemoveSubtrees(vec![task()]),
         "retry-from" => RetryFrom(task(), "upload".into()),
-        "skip-time" => SkipTime("team".into(), 86_400_000),
+        "skip-time" => SkipTimeV1("team".into(), 86_400_000),
         "assign" => Assign(vec![assignment(Some(WITNESS)), assignment(None)]),
         "assign-if" => AssignIf(DIGEST, vec![assignment(None)]),
         "complete" => Complete { task: task(), token: TOKEN, result: inline() },
@@ -291,10 +307,10 @@ fn shard_commands() -> Samples<ShardCommand> {
                 slot: "balancer/capability=llm".into(), epoch: EPOCH, name: "fewest".into(),
             }],
         },
-        "sweep" => Sweep,
+        "sweep" => SweepV1,
         "kv" => Kv(vec![kv_request(), anonymous]),
         "kv-expire" => KvExpire(vec![lease()]),
-        "submit-counting-losses" => Submit(vec![Submission { counts_lost: true, ..submissions().remove(0) }]),
+        "submit-counting-losses" => SubmitTasksV1(vec![Submission { counts_lost: true, ..submissions().remove(0) }]),
         "adopt-standby" => AdoptAgents { from: INDEX, agents: vec![standby] },
         "fail-planned" => FailPlanned {
             task: task(), token: TOKEN, error: "failed".into(), retry: true,
@@ -307,7 +323,7 @@ fn shard_commands() -> Samples<ShardCommand> {
         }]),
         "retry-tasks" => RetryTasks(TaskSelector::Id(task())),
         "remove-tasks" => RemoveTasks(task_filter_page()),
-        "finish" => Finish {
+        "finish" => FinishV1 {
             namespace: Some("team".into()),
             attempts: vec![(
                 quorate_types::worker::AttemptEnd {
@@ -316,27 +332,29 @@ fn shard_commands() -> Samples<ShardCommand> {
                 Some(recovery_plan(NextAttempt::After(5))),
             )],
         },
-        "submit-with-delay" => Submit(vec![Submission { delay_ms: 5, ..submissions().remove(0) }]),
+        "submit-with-delay" => SubmitTasksV1(vec![Submission { delay_ms: 5, ..submissions().remove(0) }]),
         "remove-labelled-tasks" => RemoveTasks(TaskSelector::Matching {
             namespace: "team".into(), state: None, queue: None, from: None,
             labels: ["a=1", "b"].map(|label| label.parse().expect("a filter")).into(),
             capabilities: vec!["echo".into()],
         }),
         "set-limits" => SetLimits(crate::TaskLimits { open_max: 7, open_bytes_max: 900 }),
-        "write-journal" => WriteJournal(journal_write()),
+        "write-journal" => WriteJournalV1(journal_write()),
         "change-quota" => ChangeQuota(quota_change(), 4),
-        "sweep-by-namespace" => SweepByNamespace,
-        "archive" => Archive(DIGEST, vec![(task(), u64::MAX)]),
-        "archive-with-filter" => ArchiveWithFilter(DIGEST, vec![(task(), 7)], "filter".into()),
+        "sweep-by-namespace" => Sweep,
+        "archive" => ArchiveV1(DIGEST, vec![(task(), u64::MAX)]),
+        "archive-with-filter" => Archive(DIGEST, vec![(task(), 7)], "filter".into()),
         "trim-archive" => TrimArchive(1000),
         "record-blobs" => RecordBlobs(vec![(quorate_types::Digest([0xd1; 32]), 9)]),
+        "change-attachments" => ChangeAttachments(crate::AttachmentChange::Record(vec![quorate_types::Digest([0xd1; 32])])),
+        "change-blob-rights" => ChangeBlobRights(quorate_types::service::BlobRightsChange::Own(quorate_types::Digest([0xd1; 32]), ["shop".to_owned()].into())),
         "remove-listed" => RemoveListed {
             tasks: vec![task()], state: Some(quorate_types::TaskState::Completed), next: Some(task()),
         },
         "signal" => Signal(signal()),
         "submit-graph" => SubmitGraph(graph()),
         "submit-timed-graph" => SubmitTimedGraph(graph()),
-        "cancel-tasks" => CancelTasks(TaskSelector::Id(task()), 30_000),
+        "cancel-tasks" => CancelTasksV1(TaskSelector::Id(task()), 30_000),
         "defer" => Defer(quorate_types::worker::Deferral {
             task: quorate_types::TaskId(7), token: quorate_types::Token(9),
             delay_ms: 1500, reason: "rate-limited".into(),
@@ -353,14 +371,19 @@ fn shard_commands() -> Samples<ShardCommand> {
             missed: Some(quorate_types::Time(1)),
             closes_period: false,
             applies_overlap: false,
+            compensates: false,
             next: Some(quorate_types::Time(2)),
         }])),
         "agent-kv" => AgentKv { agent: AGENT, incarnation: INCARNATION, request: kv_request() },
     )
 }
 
+fn unarchived() -> crate::Unarchived {
+    crate::Unarchived { content: "records".into(), sources: vec![(task(), DIGEST)] }
+}
+
 fn quota_with_caps() -> Box<quorate_types::quota::QuotaChange> {
-    let mut quota = quorate_types::quota::QuotaRule::default();
+    let mut quota = quorate_types::quota::Quota::default();
     quota.stored = quota.stored.zip(quota.stored, |_, _| Some(7));
     // The frozen sample is from a release without these two.
     quota.stored.deployments = None;
@@ -374,11 +397,11 @@ fn log_commands_match_frozen_samples() {
     commands.extend(wrap("shard", shard_commands(), Command::Shard));
     commands.extend(variants!(Command;
         "system" => System(SystemCommand::RaiseFeatureLevel(11)),
-        "shard" => Shard(ShardCommand::Sweep),
+        "shard" => Shard(ShardCommand::SweepV1),
         "keyed" => Keyed(idempotency(), Box::new(ShardCommand::Cancel(task()).into())),
         "as" => As("deploy".into(), Box::new(SystemCommand::RemoveMember(NODE).into())),
         "batch" => Batch(vec![
-            ShardCommand::Sweep.into(),
+            ShardCommand::SweepV1.into(),
             Command::from(ShardCommand::Cancel(task())).keyed(Some(idempotency())),
         ]),
         "as-with-node" => As(
@@ -390,8 +413,8 @@ fn log_commands_match_frozen_samples() {
             owner: Some(quorate_types::idempotency::KeyOwner::of("team")),
             ..idempotency()
         }),
-        "set-clock" => SetClock(TIME),
-        "correct-clock" => CorrectClock(TIME),
+        "set-clock" => SetClockV1(TIME),
+        "correct-clock" => SetClock(TIME),
         "erase-history" => Erase(Erasure::History(INDEX)),
         "erase-responses" => Erase(Erasure::Responses(vec![(idempotency().session(), 1)])),
         "erase-pack" => Erase(Erasure::Pack(PackRewrite {

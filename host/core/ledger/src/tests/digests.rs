@@ -8,10 +8,11 @@ use quorate_types::rollout::{Plan, RolloutEvent, Stage, Step};
 use quorate_types::view::Decision;
 use quorate_types::{
     AgentId, AgentSpec, Digest, GroupId, Incarnation, Index, LoadSample, NodeId, Payload,
-    PolicyEpoch, TaskDefinition, TaskId, Time, Token, TraceId,
+    PolicyEpoch, TaskId, TaskSpec, Time, Token, TraceId,
 };
 
 use super::fixture::{N1, World, agent, member, text};
+use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
 use crate::set_hash::{Canonical, digest_of};
 use crate::shard::spec::{Identity, SpecCache};
 use crate::shard::task::{NodeFailures, Phase, Task, TaskLease};
@@ -37,8 +38,8 @@ fn blob(content: &[u8], size: u64) -> Payload {
 fn task_spec_affects_digest() {
     let named = |names: &[&str]| -> Vec<String> { names.iter().map(ToString::to_string).collect() };
     let label = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-    assert_distinct::<TaskDefinition>(
-        &TaskDefinition::default(),
+    assert_distinct::<TaskSpec>(
+        &TaskSpec::default(),
         &[
             &|spec| spec.namespace.push('x'),
             &|spec| spec.queue.push('x'),
@@ -93,7 +94,7 @@ fn task_state_and_history_affect_digest() {
         result: Digest::default(),
         signature: [Digest::default(); 2],
     };
-    let spec = SpecCache::default().compact(TaskDefinition::default(), None);
+    let spec = SpecCache::default().compact(TaskSpec::default(), None);
     let task = Task::new(TaskId::new(0, 1), Time(1), spec, Digest::default());
     let completed =
         |token, result: &str| Phase::Completed { at: Time(7), token, result: text(result) };
@@ -178,7 +179,6 @@ fn members_and_reservations_affect_digest() {
     };
     let with_reservation = |group: u32, voters: &[u64]| {
         let mut world = seeded(&[1, 2, 3]);
-        world.apply(SystemCommand::RaiseFeatureLevel(2));
         let voters = voters.iter().copied().map(NodeId).collect();
         let reservation = Reservation { group: GroupId(group), voters };
         world.apply(SystemCommand::ReserveVoters(reservation));
@@ -197,7 +197,7 @@ fn members_and_reservations_affect_digest() {
             members,
             max_node_id: NodeId(max_node_id),
             reason: "x".to_owned(),
-            feature_level: 26,
+            feature_level: FEATURE_LEVEL_SUPPORTED,
         };
         world.ledger.reset_generation(last, &reset).system.sum()
     };
@@ -268,6 +268,7 @@ fn rollout_history_affects_digest() {
         epoch: PolicyEpoch(3),
         index: Index(7),
         rules: Default::default(),
+        standing: Default::default(),
     };
     let origin = PluginOrigin {
         publisher: PublisherKey::new([1; 32]),
@@ -301,6 +302,8 @@ fn rollout_history_affects_digest() {
             &|history| history.before = Some(policy.clone()),
             &|history| history.rollout = None,
             &with_rollout(|rollout| rollout.policy.epoch = PolicyEpoch(4)),
+            &with_rollout(|rollout| rollout.policy.standing = crate::Standing::Unsigned),
+            &with_rollout(|rollout| rollout.policy.standing = crate::Standing::Withdrawn),
             &with_rollout(|rollout| rollout.plan.soak_ms += 1),
             &with_rollout(|rollout| rollout.plan.limits.traps = None),
             &with_rollout(|rollout| rollout.stage = 1),

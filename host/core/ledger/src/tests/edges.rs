@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_types::{
-    Faults, Incarnation, NodeId, RequestError, TaskDefinition, TaskState, Time, Timeouts,
+    Faults, Incarnation, NodeId, RequestError, TaskSpec, TaskState, Time, Timeouts,
 };
 
 use super::fixture::{World, assignment, member, task};
@@ -29,7 +29,7 @@ fn finished_tasks_free_queue_capacity() {
 fn queue_timeout_starts_at_submission() {
     let mut world = World::new();
     let timeouts = Timeouts { queue_ms: Some(1000), ..Timeouts::default() };
-    let id = world.submit(TaskDefinition { timeouts, ..task(&[]) });
+    let id = world.submit(TaskSpec { timeouts, ..task(&[]) });
     let start = world.now;
     assert_eq!(world.ledger.next_due(), Some(start + Duration::from_secs(1)));
     world.wait(Duration::from_millis(999)).apply(ShardCommand::Sweep);
@@ -43,7 +43,7 @@ fn delayed_task_reports_remaining_wait() {
     let mut world = World::new();
     world.apply(ShardCommand::Sweep);
     let not_before = Some(world.now + Duration::from_millis(700));
-    let id = world.submit(TaskDefinition { not_before, ..task(&[]) });
+    let id = world.submit(TaskSpec { not_before, ..task(&[]) });
     let waits = |world: &World| {
         world.views().explain(id).and_then(|why| why.waits).expect("a waiting task")
     };
@@ -55,7 +55,7 @@ fn delayed_task_reports_remaining_wait() {
 #[test]
 fn only_allocated_ids_count_as_purged() {
     let mut world = World::new();
-    let id = world.submit(TaskDefinition { retention_ms: 0, ..task(&[]) });
+    let id = world.submit(TaskSpec { retention_ms: 0, ..task(&[]) });
     world.apply(ShardCommand::Cancel(id));
     world.apply(ShardCommand::Sweep);
     let next = world.submit(task(&[]));

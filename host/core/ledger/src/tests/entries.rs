@@ -1,7 +1,6 @@
 //! Encoding of entries and snapshots: round trips, and errors for unknown or corrupt data.
 
 use quorate_types::agent::AgentQuery;
-use quorate_types::feature_level::FEATURE_LEVEL_FIRST;
 use quorate_types::kv::{
     ClientId, Compare, Expect, KvOperation, KvRequest, LeaseId, Op, RequestId, Txn,
 };
@@ -11,8 +10,9 @@ use quorate_types::{
 };
 
 use super::fixture::{
-    N1, World, activation, agent, assert_same_indexes, assignment, complete, fail, member, task,
+    N1, World, agent, assert_same_indexes, assignment, complete, fail, member, policy, task,
 };
+use crate::feature_level::FEATURE_LEVEL_FIRST;
 use crate::{
     AdoptedStatus, AgentAdoption, ApplyError, Command, Ledger, NodeDown, NodeUp, PolicyAdoption,
     RestoreError, RetireAgent, SetCapabilities, ShardCommand, SystemCommand,
@@ -37,7 +37,7 @@ fn one_of_each() -> Vec<Command> {
         SystemCommand::NodeDown(NodeDown { node: N1, incarnation, reason: reason.clone() }),
         SystemCommand::RegisterAgent(agent("a", N1, incarnation, &["x", "y"])),
         SystemCommand::RetireAgent(retire),
-        activation("round-robin"),
+        SystemCommand::ActivatePolicyV1(policy("round-robin")),
         SystemCommand::RaiseFeatureLevel(1),
         SystemCommand::SeedMembers(vec![member(1)]),
         SystemCommand::AdmitMember(member(2)),
@@ -46,10 +46,11 @@ fn one_of_each() -> Vec<Command> {
             agent: agent_id,
             incarnation,
             capabilities: ["x".to_owned()].into_iter().collect(),
+            version: None,
         }),
     ];
     let shard = [
-        ShardCommand::Submit(vec![Submission::new(task(&["x"]), (1, 2, 3))]),
+        ShardCommand::SubmitTasksV1(vec![Submission::new(task(&["x"]), (1, 2, 3))]),
         ShardCommand::Assign(vec![assignment(id, (agent_id, incarnation), PolicyEpoch(1))]),
         complete(id, token, "x"),
         ShardCommand::Attest {
@@ -67,7 +68,7 @@ fn one_of_each() -> Vec<Command> {
             epoch: PolicyEpoch(1),
             name: "round-robin".to_owned(),
         }),
-        ShardCommand::Sweep,
+        ShardCommand::SweepV1,
         ShardCommand::Kv(vec![KvRequest {
             namespace: "default".to_owned(),
             request_id: Some(RequestId { client: ClientId(7), seq: 2, acked_below: 1 }),
@@ -102,7 +103,7 @@ fn every_command_round_trips() {
 fn unknown_kind_or_version_fails_without_changes() {
     let mut ledger = Ledger::new(&Faults::none());
     let before = ledger.digest();
-    let entry = Command::from(ShardCommand::Sweep).encode(Time(1));
+    let entry = Command::from(ShardCommand::SweepV1).encode(Time(1));
     let mut kind = entry.to_vec();
     kind[0] = 0x7f;
     let mut version = entry.to_vec();

@@ -1,22 +1,28 @@
 //! The shared test fixture: a ledger with its clock and log index, and command builders.
+//!
+//! The ledger is at the highest supported feature level, and the commands are those that the kernel
+//! proposes there.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_types::access::Joiner;
-use quorate_types::task_info::TaskInfo;
-use quorate_types::view::Submitted;
+use quorate_types::recovery::Loss;
+use quorate_types::rollout::Plan;
+use quorate_types::view::{Submitted, TaskView};
 use quorate_types::{
     AgentId, AgentSpec, Digest, EventKind, Faults, GroupId, Incarnation, Index, LoadSample, NodeId,
-    Payload, PolicyEpoch, RequestError, ShardLayout, Submission, TaskDefinition, TaskId, TaskState,
-    Time, Token,
+    Payload, PolicyEpoch, RequestError, ShardLayout, Submission, TaskId, TaskSpec, TaskState, Time,
+    Token,
 };
 
+use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
 use crate::limits::Limits;
 use crate::{
     Activate, Applied, ArchiveRead, AssignError, Assignment, ClusterMember, Command, Ledger,
-    NodeUp, Outcome, SLOT_BALANCER, ShardCommand, SystemCommand, TaskRead, Views,
+    LostAttempt, NodeUp, Offer, Outcome, SLOT_BALANCER, ShardCommand, SystemCommand, TaskRead,
+    Views,
 };
 
 pub(super) const N1: NodeId = NodeId(1);
@@ -35,7 +41,22 @@ impl World {
         Self::with(&Faults::none(), Limits::default())
     }
 
+    /// A world at the highest supported feature level.
     pub(super) fn with(faults: &Faults, limits: Limits) -> Self {
+        let mut world = Self::empty(faults, limits);
+        world.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SUPPORTED));
+        world
+    }
+
+    /// A world whose log was written at an earlier feature level.
+    pub(super) fn at_level(level: u32) -> Self {
+        let mut world = Self::empty(&Faults::none(), Limits::default());
+        world.apply(SystemCommand::RaiseFeatureLevel(level));
+        world
+    }
+
+    /// A world that has applied no entry, and so is at the first feature level.
+    pub(super) fn empty(faults: &Faults, limits: Limits) -> Self {
         let ledger = Ledger::with_limits(GroupId::SYSTEM, faults, limits);
         Self {
             ledger,
@@ -47,10 +68,9 @@ impl World {
         }
     }
 
-    /// A world at the newest feature level, in which node 1 has started.
-    pub(super) fn newest() -> Self {
+    /// A world in which node 1 has started.
+    pub(super) fn with_node() -> Self {
         let mut world = Self::new();
-        world.apply(SystemCommand::RaiseFeatureLevel(crate::FEATURE_LEVEL_SUPPORTED));
         world.start(N1, 1);
         world
     }
@@ -131,7 +151,7 @@ impl World {
 
     /// Registers an agent without adopting it.
     pub(super) fn register(&mut self, spec: AgentSpec) -> (AgentId, Incarnation) {
-        let outcome = self.outcome(SystemCommand::RegisterAgent(spec));
+        let outcome = self.outcome(registration(spec));
         let Outcome::Registered(agent, incarnation) = outcome else { panic!("{outcome:?}") };
         (agent, incarnation)
     }
@@ -195,19 +215,19 @@ impl World {
 
     pub(super) fn submit_with_nonce(
         &mut self,
-        spec: TaskDefinition,
+        spec: TaskSpec,
         nonce: u64,
     ) -> Result<Submitted, RequestError> {
         self.try_submit(Submission::new(spec, (1, 1, nonce)))
     }
 
     pub(super) fn try_submit(&mut self, submission: Submission) -> Result<Submitted, RequestError> {
-        let outcome = self.outcome(ShardCommand::Submit(vec![submission]));
+        let outcome = self.outcome(ShardCommand::submit(vec![submission]));
         let Outcome::Submitted(mut responses) = outcome else { panic!("{outcome:?}") };
         responses.remove(0)
     }
 
-    pub(super) fn submit(&mut self, spec: TaskDefinition) -> TaskId {
+    pub(super) fn submit(&mut self, spec: TaskSpec) -> TaskId {
         self.nonce += 1;
         self.submit_with_nonce(spec, self.nonce).expect("a valid task").id
     }
@@ -230,7 +250,7 @@ impl World {
         epoch
     }
 
-    pub(super) fn task(&self, id: TaskId) -> TaskInfo {
+    pub(super) fn task(&self, id: TaskId) -> TaskView {
         self.ledger.task(id).expect("a record")
     }
 
@@ -261,15 +281,29 @@ pub(super) fn joiner(id: u64) -> Joiner {
     Joiner { name: known.name, peer: known.peer, address: known.address }
 }
 
-pub(super) fn activation(name: &str) -> SystemCommand {
-    SystemCommand::ActivatePolicy(Activate {
+pub(super) fn policy(name: &str) -> Activate {
+    Activate {
         slot: SLOT_BALANCER.to_owned(),
         name: name.to_owned(),
         digest: Digest::of(name.as_bytes()),
         world: "quorate:balancer@0.1.0".to_owned(),
         config: bytes::Bytes::new(),
         rules: Default::default(),
-    })
+    }
+}
+
+/// Activates a policy without stages or a soak period.
+pub(super) fn immediate_offer(activate: Activate) -> SystemCommand {
+    let plan = Plan { soak_ms: 0, ..Plan::default() };
+    SystemCommand::OfferPolicy(Offer { activate, plan, origin: None })
+}
+
+pub(super) fn activation(name: &str) -> SystemCommand {
+    immediate_offer(policy(name))
+}
+
+pub(super) fn registration(spec: AgentSpec) -> SystemCommand {
+    SystemCommand::Register(spec.into())
 }
 
 pub(super) fn agent(
@@ -294,9 +328,9 @@ pub(super) fn worker(name: &str) -> AgentSpec {
     AgentSpec { hosted: false, ..agent(name, N1, Incarnation(1), &["work"]) }
 }
 
-pub(super) fn task(capabilities: &[&str]) -> TaskDefinition {
+pub(super) fn task(capabilities: &[&str]) -> TaskSpec {
     let capabilities = capabilities.iter().map(|name| (*name).to_owned()).collect();
-    TaskDefinition { capabilities, ..TaskDefinition::default() }
+    TaskSpec { capabilities, ..TaskSpec::default() }
 }
 
 pub(super) fn assignment(
@@ -317,6 +351,8 @@ pub(super) fn assignment(
         attester: None,
         version: None,
         pauses: false,
+        pauses_once_begun: false,
+        checks_replay: false,
     }
 }
 
@@ -326,6 +362,12 @@ pub(super) fn complete(task: TaskId, token: Token, result: &str) -> ShardCommand
 
 pub(super) fn fail(task: TaskId, token: Token, retry: bool) -> ShardCommand {
     ShardCommand::Fail { task, token, error: "it broke".to_owned(), retry }
+}
+
+/// The loss of an attempt, for which the failure policy has made no plan.
+pub(super) fn lost_attempt(task: TaskId, token: Token, loss: Loss) -> LostAttempt {
+    let reason = "gone".to_owned();
+    LostAttempt { task, token, loss, reason, shared: false, spares_suspect: true, plan: None }
 }
 
 pub(super) fn text(content: &str) -> Payload {

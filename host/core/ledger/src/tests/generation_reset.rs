@@ -6,6 +6,7 @@ use quorate_types::kv::{
 use quorate_types::{Faults, Index, NodeId, RequestError, TaskState, Token};
 
 use super::fixture::{N1, World, agent, complete, member, task};
+use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
 use crate::generation_reset::GenerationReset;
 use crate::limits::GENERATION_GAP;
 use crate::{Command, Ledger, Outcome, ShardCommand, SystemCommand};
@@ -16,7 +17,7 @@ fn reset(ids: &[u64], max_node_id: u64) -> GenerationReset {
         members,
         max_node_id: NodeId(max_node_id),
         reason: "restored".to_owned(),
-        feature_level: 26,
+        feature_level: FEATURE_LEVEL_SUPPORTED,
     }
 }
 

@@ -5,15 +5,20 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
+use quorate_types::attestation::AttemptFailure;
+use quorate_types::recovery::Loss;
+use quorate_types::worker::AttemptEnd;
 use quorate_types::{
-    AgentId, Faults, GroupId, Incarnation, Index, NodeId, PolicyEpoch, Submission, TaskDefinition,
-    TaskId, TaskState, Time, Timeouts, Token,
+    AgentId, Faults, GroupId, Incarnation, Index, NodeId, PolicyEpoch, Submission, TaskId,
+    TaskSpec, TaskState, Time, Timeouts, Token,
 };
 
 use super::fixture::{
-    activation, agent, assert_same_indexes, assignment, complete, fail, task, text,
+    activation, agent, assert_same_indexes, assignment, complete, fail, lost_attempt, registration,
+    task, text,
 };
 use super::oracle::Oracle;
+use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
 use crate::limits::Limits;
 use crate::{
     Command, Ledger, NodeDown, NodeUp, RetireAgent, SLOT_BALANCER, ShardCommand, SystemCommand,
@@ -26,12 +31,14 @@ const LIMITS: Limits = Limits {
     open_bytes_max: 400,
     finished_max: 5,
     finished_bytes_max: 200,
+    kept_max: u64::MAX,
 };
 const CAPABILITIES: [&[&str]; 3] = [&[], &["index"], &["index", "rust"]];
+const LOSSES: [Loss; 4] = [Loss::Worker, Loss::Timeout, Loss::Released, Loss::Node];
 
 /// One step of a history. Numbers select among existing items, and `lag` selects a stale version.
 #[derive(Clone, Debug)]
-enum Action {
+pub(super) enum Action {
     Submit { kind: usize, key: Option<u8>, body: u8, has_timeouts: bool },
     NodeUp { node: u64, boot: u64 },
     NodeDown { node: u64, lag: u64 },
@@ -43,6 +50,8 @@ enum Action {
     Assign { task: u64, agent: u64, agent_lag: u64, epoch_lag: u64 },
     Complete { task: u64, lag: u64 },
     Fail { task: u64, lag: u64, retry: bool },
+    Finish { attempts: Vec<(u64, bool)>, lag: u64 },
+    Lose { tasks: Vec<u64>, loss: Loss, lag: u64 },
     Expire { tasks: Vec<u64>, lag: u64 },
     Cancel { task: u64 },
     Sweep,
@@ -54,7 +63,7 @@ fn lag() -> impl Strategy<Value = u64> {
     prop_oneof![6 => Just(0_u64), 1 => Just(1_u64), 1 => Just(2_u64)]
 }
 
-fn actions() -> impl Strategy<Value = Action> {
+pub(super) fn actions() -> impl Strategy<Value = Action> {
     let (node, task, agent) = (1..3_u64, 0..12_u64, 0..8_u64);
     prop_oneof![
         9 => (0..3_usize, proptest::option::of(0..4_u8), 0..2_u8, any::<bool>())
@@ -69,10 +78,14 @@ fn actions() -> impl Strategy<Value = Action> {
         24 => (task.clone(), agent, lag(), lag()).prop_map(|(task, agent, agent_lag, epoch_lag)| {
             Action::Assign { task, agent, agent_lag, epoch_lag }
         }),
-        8 => (task.clone(), lag()).prop_map(|(task, lag)| Action::Complete { task, lag }),
-        6 => (task.clone(), lag(), any::<bool>())
+        4 => (task.clone(), lag()).prop_map(|(task, lag)| Action::Complete { task, lag }),
+        4 => (task.clone(), lag(), any::<bool>())
             .prop_map(|(task, lag, retry)| Action::Fail { task, lag, retry }),
-        2 => (proptest::collection::vec(task.clone(), 1..4), lag())
+        4 => (proptest::collection::vec((task.clone(), any::<bool>()), 1..4), lag())
+            .prop_map(|(attempts, lag)| Action::Finish { attempts, lag }),
+        2 => (proptest::collection::vec(task.clone(), 1..4), proptest::sample::select(&LOSSES[..]), lag())
+            .prop_map(|(tasks, loss, lag)| Action::Lose { tasks, loss, lag }),
+        1 => (proptest::collection::vec(task.clone(), 1..4), lag())
             .prop_map(|(tasks, lag)| Action::Expire { tasks, lag }),
         1 => task.prop_map(|task| Action::Cancel { task }),
         2 => Just(Action::Sweep),
@@ -89,7 +102,11 @@ fn one_of<T: Copy>(all: &[T], random: u64) -> Option<T> {
     all.get(nth).copied()
 }
 
+/// Replaces one of today's commands by those that a leader at another feature level proposes.
+pub(super) type Rewrite = fn(Command) -> Vec<Command>;
+
 struct History {
+    rewrite: Rewrite,
     one: Ledger,
     other: Ledger,
     oracle: Oracle,
@@ -100,9 +117,10 @@ struct History {
 }
 
 impl History {
-    fn new() -> Self {
+    fn new(level: u32, rewrite: Rewrite) -> Self {
         let empty = Ledger::with_limits(GroupId::SYSTEM, &Faults::none(), LIMITS);
         let mut history = Self {
+            rewrite,
             one: empty.clone(),
             other: empty,
             oracle: Oracle::default(),
@@ -111,6 +129,8 @@ impl History {
             nonce: 0,
             adoptions: Vec::new(),
         };
+        history.apply(SystemCommand::RaiseFeatureLevel(level));
+
         // Without a node and an agent, most actions would have no effect.
         for setup in [
             Action::NodeUp { node: 1, boot: 0 },
@@ -123,7 +143,12 @@ impl History {
     }
 
     fn apply(&mut self, command: impl Into<Command>) {
-        let command = command.into();
+        for command in (self.rewrite)(command.into()) {
+            self.apply_and_check(&command);
+        }
+    }
+
+    fn apply_and_check(&mut self, command: &Command) {
         // Leave gaps for Raft's own entries.
         self.index = Index(self.index.0 + 1 + self.now.0 % 2);
         let entry = command.encode(self.now);
@@ -131,13 +156,13 @@ impl History {
         assert_eq!(self.other.apply(self.index, &entry).as_ref(), Ok(&applied));
         assert_eq!(self.one.digest(), self.other.digest(), "two replicas");
         assert_eq!(self.one.digest(), self.one.recompute_digest(), "incremental digest");
-        let shard = match &command {
+        let shard = match command {
             Command::Shard(command) => Some(command),
             Command::System(_)
             | Command::Keyed(..)
             | Command::Batch(_)
+            | Command::SetClockV1(_)
             | Command::SetClock(_)
-            | Command::CorrectClock(_)
             | Command::Erase(_)
             | Command::ChangeCaps(..)
             | Command::ClaimKey(_)
@@ -198,7 +223,7 @@ impl History {
             Action::Register { node, name, lag } => {
                 let (node, incarnation) = self.node_incarnation(node, lag);
                 let spec = agent(&format!("agent-{name}"), node, incarnation, CAPABILITIES[2]);
-                self.apply(SystemCommand::RegisterAgent(spec));
+                self.apply(registration(spec));
             }
             Action::Retire { agent, lag } => {
                 let (agent, incarnation) = self.agent_incarnation(agent, lag);
@@ -232,6 +257,12 @@ impl History {
                 let (id, token) = self.lease(task, lag);
                 self.apply(fail(id, token, retry));
             }
+            Action::Finish { ref attempts, lag } => self.finish(attempts, lag),
+            Action::Lose { ref tasks, loss, lag } => {
+                let leases = tasks.iter().map(|random| self.lease(*random, lag));
+                let attempts = leases.map(|(id, token)| lost_attempt(id, token, loss)).collect();
+                self.apply(ShardCommand::Lose(attempts));
+            }
             Action::Expire { ref tasks, lag } => {
                 let leases = tasks.iter().map(|random| self.lease(*random, lag)).collect();
                 self.apply(ShardCommand::Expire { leases, reason });
@@ -251,7 +282,7 @@ impl History {
     fn submit(&mut self, kind: usize, key: Option<u8>, body: u8, has_timeouts: bool) {
         self.nonce += u64::from(!has_timeouts);
         let timeouts = Timeouts { queue_ms: has_timeouts.then_some(700), ..Timeouts::default() };
-        let spec = TaskDefinition {
+        let spec = TaskSpec {
             namespace: format!("team-{}", kind % 2),
             input: text(&"x".repeat(40 + usize::from(body))),
             idempotency_key: key.map(|key| key.to_string()),
@@ -263,7 +294,18 @@ impl History {
             ..task(CAPABILITIES[kind])
         };
         let submission = Submission::new(spec, (1, 1, self.nonce));
-        self.apply(ShardCommand::Submit(vec![submission]));
+        self.apply(ShardCommand::submit(vec![submission]));
+    }
+
+    fn finish(&mut self, attempts: &[(u64, bool)], lag: u64) {
+        let end = |&(random, succeeds): &(u64, bool)| {
+            let (id, token) = self.lease(random, lag);
+            let failure = AttemptFailure { error: "it broke".to_owned(), retry: true };
+            let result = if succeeds { Ok(text("a result")) } else { Err(failure) };
+            (AttemptEnd::new(id, token, result), None)
+        };
+        let attempts = attempts.iter().map(end).collect();
+        self.apply(ShardCommand::Finish { namespace: None, attempts });
     }
 
     fn restore(&mut self) {
@@ -281,6 +323,23 @@ impl History {
     }
 }
 
+/// Plays a history at a feature level, and holds a view of the state before step `held_at`.
+pub(super) fn check_history(level: u32, rewrite: Rewrite, choices: &[Action], held_at: usize) {
+    let mut history = History::new(level, rewrite);
+    let mut held = None;
+    for (at, choice) in choices.iter().enumerate() {
+        if at == held_at {
+            held = Some((history.one.clone(), history.one.digest()));
+        }
+        history.play(choice);
+    }
+
+    history.play(&Action::Restore);
+    if let Some((view, digest)) = held {
+        assert_eq!(view.recompute_digest(), digest, "a view does not change");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: super::sample(100, 1000),
@@ -293,17 +352,6 @@ proptest! {
         choices in proptest::collection::vec(actions(), 1..160),
         held_at in 0..160_usize,
     ) {
-        let mut history = History::new();
-        let mut held = None;
-        for (at, choice) in choices.iter().enumerate() {
-            if at == held_at {
-                held = Some((history.one.clone(), history.one.digest()));
-            }
-            history.play(choice);
-        }
-        history.play(&Action::Restore);
-        if let Some((view, digest)) = held {
-            prop_assert_eq!(view.recompute_digest(), digest, "a view does not change");
-        }
+        check_history(FEATURE_LEVEL_SUPPORTED, |command| vec![command], &choices, held_at);
     }
 }

@@ -8,7 +8,7 @@ use quorate_types::{
     Digest, Faults, GroupId, Index, NodeId, RequestError, ShardLayout, TaskState, Time,
 };
 
-use super::fixture::{World, member, task, worker};
+use super::fixture::{World, member, registration, task, worker};
 use crate::limits::Limits;
 use crate::{Applied, ApplyError, Command, Ledger, Outcome, ShardCommand, SystemCommand};
 
@@ -26,8 +26,8 @@ fn is_conflict(outcome: &Outcome, text: &str) -> bool {
 
 #[test]
 fn repeated_command_returns_its_first_outcome_until_the_key_expires() {
-    let mut world = World::newest();
-    let register = |request| keyed(key("k", request), SystemCommand::RegisterAgent(worker("w")));
+    let mut world = World::with_node();
+    let register = |request| keyed(key("k", request), registration(worker("w")));
     let first = world.outcome(register("same"));
     assert!(matches!(first, Outcome::Registered(..)), "{first:?}");
     world.restart();
@@ -47,7 +47,6 @@ fn repeated_command_returns_its_first_outcome_until_the_key_expires() {
 #[test]
 fn rejection_is_recorded_unless_capacity_was_missing() {
     let mut world = World::with(&Faults::none(), Limits { agents_max: 1, ..Limits::default() });
-    world.apply(SystemCommand::RaiseFeatureLevel(10));
     world.start(NodeId(1), 1);
     let cancel = || keyed(key("early", ""), ShardCommand::Cancel(quorate_types::TaskId(0)));
     let missing = world.outcome(cancel());
@@ -55,7 +54,7 @@ fn rejection_is_recorded_unless_capacity_was_missing() {
     assert_eq!((world.outcome(cancel()), world.state(id)), (missing, TaskState::Queued));
 
     let (agent, incarnation) = world.register(worker("first"));
-    let register = || keyed(key("full", ""), SystemCommand::RegisterAgent(worker("second")));
+    let register = || keyed(key("full", ""), registration(worker("second")));
     assert!(matches!(world.refusal(register()), RequestError::Busy { .. }));
     world.apply(SystemCommand::RetireAgent(crate::RetireAgent {
         agent,
@@ -67,7 +66,7 @@ fn rejection_is_recorded_unless_capacity_was_missing() {
 
 #[test]
 fn claim_binds_a_key_and_the_first_answer_stays() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     let (same, other) = (key("k", "same"), key("k", "other"));
     for _ in 0..2 {
         assert_eq!(world.outcome(Command::ClaimKey(same)), Outcome::Recorded(None));
@@ -110,7 +109,7 @@ fn keyed_command_keeps_the_level_role_and_meaning_of_its_content() {
     );
     let raise = keyed(key("k", ""), SystemCommand::RaiseFeatureLevel(99));
     assert!(matches!(
-        apply(World::newest().ledger, raise),
+        apply(World::with_node().ledger, raise),
         Err(ApplyError::Level { raised: 99, .. })
     ));
     let system = || {
@@ -127,9 +126,9 @@ fn keyed_command_keeps_the_level_role_and_meaning_of_its_content() {
 
 #[test]
 fn recorded_answer_cannot_pose_as_the_outcome_of_a_batch() {
-    let (mut world, key) = (World::newest(), key("k", ""));
+    let (mut world, key) = (World::with_node(), key("k", ""));
     let forged = quorate_types::cbor::encode(&Outcome::Batch(Vec::new()));
     world.apply(Command::RecordKey(key, forged.into()));
-    let outcome = world.outcome(keyed(key, SystemCommand::RegisterAgent(worker("w"))));
+    let outcome = world.outcome(keyed(key, registration(worker("w"))));
     assert!(is_conflict(&outcome, "another request"), "{outcome:?}");
 }

@@ -1,24 +1,15 @@
 //! Feature levels: binaries of two levels compute the same state while the cluster is at the lower
 //! one. After a raise, the older binary stops rather than diverge.
 
-use std::collections::BTreeSet;
+use quorate_types::{Faults, Index, NodeId, Time};
 
-use quorate_types::feature_level::FEATURE_LEVEL_SUPPORTED;
-use quorate_types::{Faults, GroupId, Index, NodeId, RequestError, Time};
-
-use super::fixture::{World, activation, member, task};
-use crate::limits::Limits;
-use crate::{
-    ApplyError, Command, Ledger, Outcome, Reservation, RestoreError, ShardCommand, SystemCommand,
-};
+use super::fixture::{member, policy, task};
+use super::system::members::reserve;
+use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
+use crate::{ApplyError, Command, Ledger, RestoreError, ShardCommand, SystemCommand};
 
 fn program(known: u32) -> Faults {
     Faults::none().with(|bugs| bugs.feature_level_known = Some(known))
-}
-
-fn reserve(group: u32, voters: &[u64]) -> SystemCommand {
-    let voters = voters.iter().copied().map(NodeId).collect();
-    SystemCommand::ReserveVoters(Reservation { group: GroupId(group), voters })
 }
 
 /// Commands that a leader of either binary could log at level 1.
@@ -26,16 +17,16 @@ fn history() -> Vec<Command> {
     let submit = |number| {
         let nonce = (1, 1, number);
         let submission = quorate_types::Submission::new(task(&["echo"]), nonce);
-        ShardCommand::Submit(vec![submission]).into()
+        ShardCommand::SubmitTasksV1(vec![submission]).into()
     };
     vec![
         SystemCommand::SeedMembers([1, 2, 3].map(member).into()).into(),
         submit(1),
-        activation("load-aware").into(),
+        SystemCommand::ActivatePolicyV1(policy("load-aware")).into(),
         SystemCommand::AdmitMember(member(4)).into(),
         submit(2),
         SystemCommand::RemoveMember(NodeId(4)).into(),
-        ShardCommand::Sweep.into(),
+        ShardCommand::SweepV1.into(),
         SystemCommand::RaiseFeatureLevel(1).into(),
     ]
 }
@@ -92,45 +83,4 @@ fn command_above_agreed_level_is_an_error() {
     assert_eq!(early, Err(ApplyError::Early { level: 2, agreed: 1 }));
     let known = Ledger::new(&Faults::none());
     assert_eq!((known.feature_level(), known.supported_level()), (1, FEATURE_LEVEL_SUPPORTED));
-}
-
-#[test]
-fn records_of_removed_nodes_accumulate_only_below_level_17() {
-    for (level, records) in [(16, 51), (17, 2)] {
-        let mut world = World::with(&Faults::none(), Limits::default());
-        world.apply(SystemCommand::SeedMembers(vec![member(1)]));
-        world.apply(raise(level));
-        world.start(NodeId(1), 1);
-        for id in 2..52 {
-            world.apply(SystemCommand::AdmitMember(member(id)));
-            world.start(NodeId(id), 1);
-            world.apply(SystemCommand::RemoveMember(NodeId(id)));
-        }
-        assert_eq!(world.ledger.nodes().count(), records, "at level {level}");
-        assert_eq!(world.ledger.digest(), world.ledger.recompute_digest());
-    }
-}
-
-#[test]
-fn reservation_and_removal_exclude_each_other() {
-    let mut world = World::with(&Faults::none(), Limits::default());
-    world.apply(SystemCommand::SeedMembers([1, 2, 3, 4].map(member).into()));
-    world.apply(raise(2));
-    assert_eq!(world.outcome(reserve(1, &[1, 2, 4])), Outcome::Done);
-    assert_eq!(world.outcome(reserve(1, &[1, 2, 4])), Outcome::Done, "again");
-    let votes = world.refusal(SystemCommand::RemoveMember(NodeId(4)));
-    let RequestError::Conflict(why) = &votes else { panic!("{votes:?}") };
-    assert!(why.contains("votes in group g1") && why.contains("set the voters"), "{why}");
-    assert_eq!(world.outcome(reserve(1, &[1, 2, 3])), Outcome::Done, "a new reservation");
-    assert_eq!(world.outcome(SystemCommand::RemoveMember(NodeId(4))), Outcome::Done);
-    let late = world.refusal(reserve(2, &[1, 2, 4]));
-    assert!(matches!(&late, RequestError::Conflict(why) if why.contains("not a member")), "{late}");
-    let list = world.ledger.member_list();
-    assert_eq!(list.reserved(GroupId(1)), Some(&BTreeSet::from([1, 2, 3].map(NodeId))));
-    assert_eq!(
-        (list.reserved_in(NodeId(3)), list.reserved_in(NodeId(4))),
-        (Some(GroupId(1)), None)
-    );
-    let again = Ledger::restore(Ledger::new(&Faults::none()), &world.ledger.snapshot());
-    assert_eq!(again.expect("a valid snapshot").digest(), world.ledger.digest());
 }

@@ -1,10 +1,10 @@
 //! Validation: a field at its limit is accepted, and one step beyond is rejected by name.
 
 use quorate_types::limits::{BLOB_BYTES_MAX, INLINE_BYTES_MAX, REASON_BYTES_MAX};
-use quorate_types::{AgentSpec, Digest, Incarnation, Payload, RequestError, TaskDefinition};
+use quorate_types::{AgentSpec, Digest, Incarnation, Payload, RequestError, TaskSpec};
 
-use super::fixture::{N1, World, activation, agent, fail, task};
-use crate::{Activate, Outcome, ShardCommand, SystemCommand, check_agent, check_task};
+use super::fixture::{N1, World, agent, fail, immediate_offer, policy, task};
+use crate::{Activate, Outcome, ShardCommand, check_agent, check_task};
 
 /// Sets a field to its limit plus `beyond`.
 type Fill<T> = (&'static str, fn(&mut T, usize));
@@ -57,7 +57,7 @@ fn assert_rejected<T: Clone>(
 
 #[test]
 fn task_is_accepted_up_to_limits() {
-    let fills: [Fill<TaskDefinition>; 16] = [
+    let fills: [Fill<TaskSpec>; 16] = [
         ("namespace", |spec, beyond| spec.namespace = letters(128 + beyond)),
         ("queue", |spec, beyond| spec.queue = letters(128 + beyond)),
         ("content_type", |spec, beyond| spec.content_type = letters(256 + beyond)),
@@ -91,7 +91,7 @@ fn task_is_accepted_up_to_limits() {
         }),
     ];
     assert_limit(&task(&[]), &fills, check_task);
-    let empty: [Invalidate<TaskDefinition>; 6] = [
+    let empty: [Invalidate<TaskSpec>; 6] = [
         ("namespace", |spec| spec.namespace.clear()),
         ("queue", |spec| spec.queue.clear()),
         ("content_type", |spec| spec.content_type.clear()),
@@ -118,9 +118,7 @@ fn agent_is_accepted_up_to_limits() {
 
 #[test]
 fn policy_is_accepted_up_to_limits() {
-    let SystemCommand::ActivatePolicy(valid) = activation("usual") else {
-        panic!("not an activation")
-    };
+    let valid = policy("usual");
     let fills: [Fill<Activate>; 4] = [
         ("slot", |policy, beyond| policy.slot = letters(128 + beyond)),
         ("name", |policy, beyond| policy.name = letters(128 + beyond)),
@@ -128,7 +126,7 @@ fn policy_is_accepted_up_to_limits() {
         ("config", |policy, beyond| policy.config = vec![0; (64 << 10) + beyond].into()),
     ];
     assert_limit(&valid, &fills, |policy| {
-        let activate = SystemCommand::ActivatePolicy(policy.clone());
+        let activate = immediate_offer(policy.clone());
         let outcome = World::new().outcome(activate);
         if let Outcome::Rejected(error) = &outcome {
             return Err(error.clone());

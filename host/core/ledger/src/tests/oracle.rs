@@ -132,6 +132,15 @@ fn check_token(command: Option<&ShardCommand>, event: &EventKind) {
         Some(
             ShardCommand::Complete { task, token, .. } | ShardCommand::Fail { task, token, .. },
         ) => assert_eq!((ended, of), (task, token), "ended under another token"),
+        Some(ShardCommand::Finish { attempts, .. }) => {
+            let is_listed =
+                attempts.iter().any(|(end, _plan)| (end.task, end.token) == (*ended, *of));
+            assert!(is_listed, "{ended} ended under another token");
+        }
+        Some(ShardCommand::Lose(attempts)) => {
+            let is_listed = attempts.iter().any(|lost| (lost.task, lost.token) == (*ended, *of));
+            assert!(is_listed, "{ended} was lost under another token");
+        }
         Some(ShardCommand::Expire { leases, .. }) => {
             assert!(leases.contains(&(*ended, *of)), "{ended} expired under another token");
         }

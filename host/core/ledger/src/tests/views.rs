@@ -11,11 +11,16 @@ use quorate_types::kv::{
 use quorate_types::service::TaskFilter;
 use quorate_types::{
     AgentId, Digest, Faults, GroupId, Incarnation, Index, Payload, PolicyEpoch, ShardLayout,
-    Submission, TaskDefinition, TaskId, TaskState, Time, Timeouts, Token, TraceId,
+    Submission, TaskId, TaskSpec, TaskState, Time, Timeouts, Token, TraceId,
 };
 
-use super::fixture::{N1, activation, agent, assignment, member, task};
-use crate::{Command, Ledger, NodeUp, Outcome, SLOT_BALANCER, ShardCommand, SystemCommand, Views};
+use super::fixture::{
+    N1, activation, agent, assignment, immediate_offer, member, policy, registration, task,
+};
+use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
+use crate::{
+    Activate, Command, Ledger, NodeUp, Outcome, SLOT_BALANCER, ShardCommand, SystemCommand, Views,
+};
 
 const SYSTEM: GroupId = GroupId::SYSTEM;
 const ONE: GroupId = GroupId(1);
@@ -31,7 +36,9 @@ impl Groups {
     fn new() -> Self {
         let layout = ShardLayout::new(2).expect("a number of shards");
         let of = |group| (group, Ledger::for_group(layout, group, &Faults::none()));
-        Self { ledgers: layout.groups().map(of).collect(), layout, nonce: 0 }
+        let mut groups = Self { ledgers: layout.groups().map(of).collect(), layout, nonce: 0 };
+        groups.apply(SYSTEM, SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SUPPORTED));
+        groups
     }
 
     fn apply(&mut self, group: GroupId, command: impl Into<Command>) -> Outcome {
@@ -51,17 +58,17 @@ impl Groups {
         let up = NodeUp { node: N1, name: "one".to_owned(), api: None, shards: 2, boot: 1 };
         assert_eq!(self.apply(SYSTEM, SystemCommand::NodeUp(up)), Outcome::NodeUp(Incarnation(1)));
         let spec = agent("worker", N1, Incarnation(1), &["index"]);
-        let registered = self.apply(SYSTEM, SystemCommand::RegisterAgent(spec));
+        let registered = self.apply(SYSTEM, registration(spec));
         let Outcome::Registered(agent, incarnation) = registered else { panic!("{registered:?}") };
         self.adopt(ONE);
         self.adopt(TWO);
         (agent, incarnation)
     }
 
-    fn submit(&mut self, shard: GroupId, spec: TaskDefinition) -> TaskId {
+    fn submit(&mut self, shard: GroupId, spec: TaskSpec) -> TaskId {
         self.nonce += 1;
         let submission = Submission::new(spec, (1, 1, self.nonce));
-        let outcome = self.apply(shard, ShardCommand::Submit(vec![submission]));
+        let outcome = self.apply(shard, ShardCommand::submit(vec![submission]));
         let Outcome::Submitted(responses) = outcome else { panic!("{outcome:?}") };
         responses[0].as_ref().expect("accepted").id
     }
@@ -107,7 +114,7 @@ fn task_is_found_by_id_in_any_shard() {
     let mut groups = Groups::new();
     let worker = groups.with_agent();
     let timeouts = Timeouts { heartbeat_ms: Some(700), ..Timeouts::default() };
-    let spec = TaskDefinition { timeouts, trace: TraceId(7), ..task(&["index"]) };
+    let spec = TaskSpec { timeouts, trace: TraceId(7), ..task(&["index"]) };
     let first = groups.submit(ONE, spec.clone());
     let second = groups.submit(TWO, spec.clone());
     let waiting = groups.submit(TWO, spec.clone());
@@ -168,12 +175,9 @@ fn blob_references_span_all_groups() {
     let [of_task, of_policy, unreferenced] =
         [b"task", b"poli", b"none"].map(|text| Digest::of(text));
     let input = Payload::Blob { digest: of_task, size: 4 };
-    groups.submit(TWO, TaskDefinition { input, retention_ms: 0, ..task(&[]) });
-    let SystemCommand::ActivatePolicy(mut policy) = activation("round-robin") else {
-        panic!("not an activation")
-    };
-    policy.digest = of_policy;
-    groups.apply(SYSTEM, SystemCommand::ActivatePolicy(policy));
+    groups.submit(TWO, TaskSpec { input, retention_ms: 0, ..task(&[]) });
+    let activate = Activate { digest: of_policy, ..policy("round-robin") };
+    groups.apply(SYSTEM, immediate_offer(activate));
     let views = groups.views();
     let wanted = [of_task, of_policy, unreferenced].map(|blob| views.refers_to(&blob));
     assert_eq!(wanted, [true, true, false]);
@@ -376,7 +380,7 @@ fn lock_tried_once_leaves_no_waiter() {
 
 #[test]
 fn every_store_has_one_gauge() {
-    let views = super::fixture::World::newest().views();
+    let views = super::fixture::World::with_node().views();
     let mut names: Vec<_> = views.store_gauges(100).iter().map(|gauge| gauge.name).collect();
     let mut all: Vec<_> = crate::Store::ALL.iter().map(|store| store.name()).collect();
     names.sort_unstable();

@@ -2,16 +2,13 @@
 
 use quorate_types::access::{AccessChange, NewInvitation};
 use quorate_types::idempotency::Idempotency;
-use quorate_types::member::{Labels, NodeRole};
+use quorate_types::member::NodeRole;
 use quorate_types::{Digest, Faults, GroupId, Index, NodeId, RequestError, TaskState, cbor};
 
 use crate::tests::fixture::{
-    N1, World, activation, complete, joiner, member, states, task, worker,
+    N1, World, activation, complete, joiner, member, registration, states, task, worker,
 };
-use crate::{
-    ApplyError, ClusterCommand, Command, FEATURE_LEVEL_ACCESS, Ledger, Outcome, Reservation,
-    SystemCommand,
-};
+use crate::{ClusterCommand, Command, Ledger, Outcome, Reservation, SystemCommand};
 
 const N2: NodeId = NodeId(2);
 
@@ -20,7 +17,7 @@ fn admit(id: u64) -> SystemCommand {
 }
 
 fn with_worker() -> World {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     world.apply(SystemCommand::SeedMembers(vec![member(1)]));
     assert_eq!(world.outcome(admit(2)), Outcome::Done);
     world
@@ -30,23 +27,6 @@ fn copy_of(server: &Ledger) -> Ledger {
     let mut copy = Ledger::new(&Faults::none());
     copy.mirror_snapshot(copy.clone(), &server.system_snapshot()).expect("a valid snapshot");
     copy
-}
-
-#[test]
-fn worker_commands_wait_for_their_feature_level() {
-    let mut world = World::new();
-    world.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_ACCESS));
-    let invitation = NewInvitation { hash: Digest::default(), uses: 1, ttl_ms: 1 };
-    for command in [
-        ClusterCommand::AdmitWorker(member(2)),
-        ClusterCommand::JoinWorker(member(2)),
-        ClusterCommand::SetLabels(N1, Labels::new()),
-        ClusterCommand::ChangeAccess(AccessChange::InviteWorkers(invitation)),
-    ] {
-        let entry = Command::from(SystemCommand::Cluster(command)).encode(world.now);
-        let early = world.ledger.apply(Index(9), &entry);
-        assert_eq!(early, Err(ApplyError::Early { level: 13, agreed: 12 }));
-    }
 }
 
 #[test]
@@ -121,7 +101,7 @@ fn replayed_commands_give_the_same_system_state_and_nothing_else() {
     let queued = world.submit(task(&["work"]));
     let mut copy = copy_of(&world.ledger);
     let key = Idempotency { key: Digest::of(b"key"), request: Digest::of(b"request"), owner: None };
-    let register = Command::from(SystemCommand::RegisterAgent(worker("w"))).keyed(Some(key));
+    let register = Command::from(registration(worker("w"))).keyed(Some(key));
     let mut expected = world.apply(register.clone()).events;
     assert_eq!(world.apply(register).events, [], "a repetition");
     world.submit(task(&["work"]));
@@ -150,7 +130,7 @@ fn worker_that_missed_unretained_commands_needs_a_snapshot() {
     assert_eq!(restarted.ledger.system_entries_after(at), None);
     // Rejected commands are retained too.
     for _ in 0..5 {
-        world.apply(SystemCommand::RegisterAgent(worker(&"w".repeat(1 << 20))));
+        world.apply(registration(worker(&"w".repeat(1 << 20))));
     }
     assert_eq!(world.ledger.system_entries_after(at), None, "the retained commands are bounded");
 }

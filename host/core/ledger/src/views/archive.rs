@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_types::feature_level::FEATURE_LEVEL_SKIPPED_TASKS;
 use quorate_types::queue::{TaskQuery, TaskSearch};
 use quorate_types::recovery::TaskSelector;
 use quorate_types::service::LinkQuery;
@@ -25,6 +24,9 @@ const COST_MAX: usize = 64 << 20;
 /// The cost of opening a pack, which limits a read to a thousand of them and a few seconds.
 const PACK_COST: usize = 64 << 10;
 
+/// A retry loads no further pack beyond this cost, because one command has space for no more.
+const RETRY_COST_MAX: usize = 1 << 20;
+
 /// The records that a request reads.
 #[derive(Clone, Debug)]
 pub enum TaskRead {
@@ -40,6 +42,8 @@ pub enum TaskRead {
     Page(Box<TaskSearch>),
     /// One page of a removal.
     Removal(Box<TaskSelector>),
+    /// One task or page of a retry, with all other tasks in their packs.
+    Retry(Box<TaskSelector>),
     /// One page of the links between the tasks of a shard.
     Links(GroupId, Box<LinkQuery>),
 }
@@ -63,10 +67,6 @@ pub struct ArchiveRead {
     read: Arc<TaskRead>,
     loaded: usize,
     cost: usize,
-}
-
-fn may_be_completed(state: Option<TaskState>) -> bool {
-    state.is_none_or(|state| state == TaskState::Completed)
 }
 
 impl Views {
@@ -98,10 +98,20 @@ impl Views {
         self.pack_of(task).is_some_and(|pack| pack.has_workflows)
     }
 
+    /// The first task whose record a retry needs from its pack.
+    fn first_unread_retry(&self, selector: &TaskSelector) -> Option<TaskId> {
+        let shard = &self.group(selector.group(self.layout)?)?.shard;
+        if shard.archive().kept().len() == 0 {
+            return None;
+        }
+        select::first_unread_retry(shard.listing(), selector)
+    }
+
     /// A cheap check that is false only if the read involves no archived task.
     pub fn may_need_archive(&self, read: &TaskRead) -> bool {
-        let in_namespace = |namespace: &str| {
-            self.shards().any(|it| it.shard.archive().tasks_of(namespace).is_some())
+        let has_archived = |namespace: &str, wanted: Option<TaskState>| {
+            let mut sets = self.shards().flat_map(|it| it.shard.archive().tasks_of(namespace));
+            sets.any(|(state, _tasks)| wanted.is_none_or(|wanted| wanted == state))
         };
         match read {
             TaskRead::Task(task) => self.is_archived(*task),
@@ -112,17 +122,16 @@ impl Views {
             }
             TaskRead::Page(search) => {
                 let query = &search.query;
-                may_be_completed(query.filter.state) && in_namespace(namespace_of(query))
+                has_archived(namespace_of(query), query.filter.state)
             }
             TaskRead::Links(group, query) => {
                 self.group(*group).is_some_and(|shard| !shard.unread_links(query).is_empty())
             }
             TaskRead::Removal(selector) => match &**selector {
-                TaskSelector::Matching { namespace, state, .. } => {
-                    may_be_completed(*state) && in_namespace(namespace)
-                }
+                TaskSelector::Matching { namespace, state, .. } => has_archived(namespace, *state),
                 TaskSelector::Id(_) => false,
             },
+            TaskRead::Retry(selector) => self.first_unread_retry(selector).is_some(),
         }
     }
 }
@@ -167,6 +176,14 @@ impl ArchiveRead {
             }
             _ if self.cost >= COST_MAX => Vec::new(),
             TaskRead::Reported(tasks) => tasks.clone(),
+            TaskRead::Retry(_) if self.cost >= RETRY_COST_MAX => Vec::new(),
+            // Only the records show which other tasks of the pack the retry needs.
+            TaskRead::Retry(selector) => {
+                let Some(first) = views.first_unread_retry(selector) else { return Vec::new() };
+                let members = views.pack_of(first).into_iter().flat_map(|pack| pack.tasks());
+                let others = members.map(|(_queue, id)| id).filter(|id| *id != first);
+                [first].into_iter().chain(others).collect()
+            }
             TaskRead::Tree(root, limit) => {
                 let tasks = views
                     .shard_of(*root)
@@ -200,7 +217,9 @@ impl ArchiveRead {
                 let after = from.and_then(|from| from.0.checked_sub(1)).map(TaskId);
                 let is_finished =
                     |id: &TaskId| shard.task(*id).is_none_or(|it| it.finished().is_some());
-                let ids = shard.listing().ids(namespace, *state, &terms, after).filter(is_finished);
+                let is_wanted = |found| state.is_none_or(|wanted| wanted == found);
+                let ids =
+                    shard.listing().ids(namespace, is_wanted, &terms, after).filter(is_finished);
                 ids.take(select::PAGE_MAX)
                     .filter(|id| !shard.archive().excludes(*id, &terms))
                     .collect()
@@ -222,13 +241,14 @@ impl ArchiveRead {
 
     /// Goes on without a pack that is lost. Returns false if the read has no answer without it.
     pub fn skip(&mut self, wanted: &WantedPack) -> bool {
-        // A worker node of an older release could not decode the reply that lists skipped tasks.
-        let can_report = self.views.system().feature_level() >= FEATURE_LEVEL_SKIPPED_TASKS;
         let may_skip = match &*self.read {
             TaskRead::Task(_) | TaskRead::Fields(_) => false,
-            TaskRead::Tree(root, _limit) => can_report && wanted.first != *root,
-            TaskRead::Page(_) => can_report,
-            TaskRead::Reported(_) | TaskRead::Removal(_) | TaskRead::Links(..) => true,
+            TaskRead::Tree(root, _limit) => wanted.first != *root,
+            TaskRead::Retry(selector) => !matches!(**selector, TaskSelector::Id(_)),
+            TaskRead::Page(_)
+            | TaskRead::Reported(_)
+            | TaskRead::Removal(_)
+            | TaskRead::Links(..) => true,
         };
         if !may_skip {
             return false;
@@ -261,15 +281,23 @@ impl ArchiveRead {
 /// A shard's archived tasks that may match a query, in its order and starting with `first`.
 fn following(shard: &Shard, query: &TaskQuery, first: TaskId, count: usize) -> Vec<TaskId> {
     let archive = shard.archive();
-    let namespace = namespace_of(query);
     let terms = Terms::of_query(query);
 
-    let mut tasks: Vec<_> = if query.newest_first {
-        let earlier = |id: &TaskId| archive.before(namespace, &terms, *id);
-        std::iter::successors(Some(first), earlier).take(count).collect()
-    } else {
-        [first].into_iter().chain(archive.after(namespace, &terms, first)).take(count).collect()
-    };
+    let mut tasks = vec![first];
+    for (state, set) in archive.tasks_of(namespace_of(query)) {
+        if query.filter.state.is_some_and(|wanted| wanted != state) {
+            continue;
+        }
+        if query.newest_first {
+            let earlier = |id: &TaskId| archive.before(set, &terms, *id);
+            tasks.extend(std::iter::successors(earlier(&first), earlier).take(count));
+        } else {
+            tasks.extend(archive.after(set, &terms, first).take(count));
+        }
+    }
+
+    tasks.sort_unstable_by_key(|id| id.0.abs_diff(first.0));
+    tasks.truncate(count);
     tasks.retain(|id| !archive.excludes(*id, &terms));
     tasks
 }

@@ -47,6 +47,14 @@ fn has_container(views: &Views, blob: &Digest) -> bool {
     views.ledgers().flat_map(|ledger| ledger.container_maps()).any(|map| map.contains_key(blob))
 }
 
+impl Views {
+    /// Whether the log records the digest as the blob of an attachment. Its mentions may have ended.
+    pub fn is_recorded_attachment(&self, blob: &Digest) -> bool {
+        let ledger = self.group(self.group_of_blob(*blob));
+        ledger.is_some_and(|ledger| ledger.shard.attachments().contains(blob))
+    }
+}
+
 impl AttachmentIndex {
     /// The index of an empty state.
     pub fn new(layout: ShardLayout) -> Self {
@@ -104,12 +112,16 @@ impl AttachmentIndex {
         self.total > self.pruned_total + UNPRUNED_MAX
     }
 
-    /// Drops the containers' mentions that match none of the cluster's blobs.
+    /// Drops the containers' mentions that match none of the cluster's blobs, present or lost.
     pub fn prune(&mut self, blobs: &BTreeSet<Digest>) {
         self.counts.clear();
         self.total = 0;
         for (container, mentions) in std::mem::take(&mut self.by_container) {
-            let is_blob = |digest: &Digest| blobs.contains(digest) || self.exact.contains(digest);
+            let is_blob = |digest: &Digest| {
+                blobs.contains(digest)
+                    || self.exact.contains(digest)
+                    || self.views.is_recorded_attachment(digest)
+            };
             let (attached, checksums): (Vec<_>, Vec<_>) =
                 mentions.iter().copied().partition(is_blob);
             if !checksums.is_empty() {
@@ -153,6 +165,17 @@ impl AttachmentIndex {
     /// Whether a container that has been read mentions the digest.
     pub fn is_in_container(&self, digest: &Digest) -> bool {
         self.counts.contains_key(digest)
+    }
+
+    /// Those containers. The search visits every container that mentions anything.
+    pub(super) fn containers_of(&self, digest: Digest) -> impl Iterator<Item = Digest> {
+        let count = self
+            .counts
+            .get(&digest)
+            .map_or(0, |count| usize::try_from(*count).unwrap_or(usize::MAX));
+        let all = self.by_container.iter();
+        let found = all.filter(move |(_container, all)| all.binary_search(&digest).is_ok());
+        found.map(|(container, _mentions)| *container).take(count)
     }
 
     /// All mentioned digests. One may be listed more than once.

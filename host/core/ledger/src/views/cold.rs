@@ -1,15 +1,17 @@
 //! Prepares a read of a session or a journal that is on disk, by loading its parts into a copy of the
-//! views. The caller fetches the packs: it asks which part is wanted and loads that, until none is.
+//! views. Events need no copy. The caller fetches the packs: it asks which part is wanted and loads
+//! that, until none is.
 
 use std::sync::Arc;
 
-use quorate_types::service::{EventQuery, StateQuery, StreamId};
+use quorate_types::service::{StateQuery, StreamId};
 use quorate_types::session::SessionId;
 use quorate_types::{Digest, GroupId, TaskId};
 
 use super::Views;
 use crate::command::ShardCommand;
 use crate::ledger::Ledger;
+use crate::query::{EventPart, LoadedEvents};
 use crate::shard::cold::PackRef;
 use crate::shard::packs::PackError;
 use crate::shard::session_packs::{PartContent, read_part, read_values};
@@ -25,8 +27,8 @@ pub enum SessionRead {
     State(SessionId, StateQuery),
     /// The ends of the latest turns.
     Turns(SessionId),
-    /// The next page of events.
-    Events(EventQuery),
+    /// A part of a stream, for [`ColdRead::into_events`].
+    Events(EventPart),
     /// One part of the state, for [`ColdRead::into_thaw`].
     Thaw(SessionId),
     /// The page of a journal that follows a `seq`.
@@ -40,7 +42,7 @@ impl SessionRead {
     pub fn owner(&self) -> StreamId {
         match self {
             Self::State(id, _) | Self::Turns(id) | Self::Thaw(id) => StreamId::Session(id.clone()),
-            Self::Events(query) => query.stream.clone(),
+            Self::Events(part) => StreamId::Session(part.session.clone()),
             Self::Journal(task, _) | Self::ThawJournal(task) => StreamId::Task(*task),
         }
     }
@@ -53,6 +55,7 @@ pub struct ColdRead {
     read: SessionRead,
     loads: u32,
     thawed: Option<ShardCommand>,
+    events: Option<Arc<LoadedEvents>>,
 }
 
 impl Views {
@@ -73,7 +76,7 @@ impl Views {
         match read {
             SessionRead::State(id, query) => ledger.state_on_disk(id, query),
             SessionRead::Turns(id) => ledger.turns_on_disk(id),
-            SessionRead::Events(query) => ledger.events_on_disk(query),
+            SessionRead::Events(part) => Some(part.place),
             SessionRead::Thaw(id) => Some(ledger.shard.sessions().get(id)?.cold.first()?.place),
             SessionRead::Journal(task, after) => {
                 ledger.shard.journals().page_on_disk(*task, *after)
@@ -86,7 +89,7 @@ impl Views {
 impl ColdRead {
     /// Starts a read of this state, which later entries do not affect.
     pub const fn new(views: Views, read: SessionRead) -> Self {
-        Self { views, read, loads: 0, thawed: None }
+        Self { views, read, loads: 0, thawed: None, events: None }
     }
 
     /// The session or the task that is read.
@@ -96,7 +99,8 @@ impl ColdRead {
 
     fn wanted_part(&self) -> Option<PackRef> {
         let is_journal = matches!(self.read, SessionRead::Journal(..));
-        if self.thawed.is_some() || (is_journal && self.loads >= JOURNAL_LOADS_MAX) {
+        let is_done = self.thawed.is_some() || self.events.is_some();
+        if is_done || (is_journal && self.loads >= JOURNAL_LOADS_MAX) {
             return None;
         }
         self.views.wanted_part(&self.read)
@@ -113,6 +117,11 @@ impl ColdRead {
     /// Fails, and changes nothing, unless the content has that part.
     pub fn load(&mut self, content: &[u8]) -> Result<(), PackError> {
         let Some(place) = self.wanted_part() else { return Ok(()) };
+        if let SessionRead::Events(part) = &self.read {
+            self.events = Some(Arc::new(LoadedEvents::read(content, part)?));
+            return Ok(());
+        }
+
         match self.read.owner() {
             StreamId::Session(id) => self.load_part(content, &id, place)?,
             StreamId::Task(task) => self.load_values(content, task, place)?,
@@ -172,6 +181,11 @@ impl ColdRead {
     /// The views with the loaded parts in memory.
     pub fn into_views(self) -> Views {
         self.views
+    }
+
+    /// The events that a read of a stream's part has loaded.
+    pub fn into_events(self) -> Option<Arc<LoadedEvents>> {
+        self.events
     }
 
     /// The command that brings back what a read for a thaw has loaded.

@@ -110,7 +110,7 @@ impl Views {
 
         let mut tie = String::new();
         if let Some(version) = self.system().held_tie(task.wanted(), |_agent| true) {
-            eligible.retain(|agent| agent.profile.handler(&[], Some(version)).0 == Some(version));
+            eligible.retain(|agent| agent.profile.has_version(version));
             tie = format!("it stays with version `{version}`; ");
         }
         let until = self.blocker(shard, task, &eligible, now);
@@ -190,6 +190,13 @@ impl Views {
 /// Says what ends a pause.
 fn pause_reason(task: &Task) -> String {
     let id = task.id;
+    if task.run().until_retry {
+        return format!(
+            "it is paused; check whether its last step has had its effect, and then run `quorate \
+             task retry {id}`, which alone resumes it"
+        );
+    }
+
     let deploy = match &task.run().version {
         Some(version) => format!("start a worker whose version is not `{version}`"),
         None => "start a worker that has a version".to_owned(),

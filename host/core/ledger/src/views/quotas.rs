@@ -21,7 +21,7 @@ impl Views {
                 None => table.rules().values().collect(),
             };
             for rule in rules {
-                let new = || QuotaView::new(ScopedName::clone(&rule.id), rule.quota.clone().into());
+                let new = || QuotaView::new(ScopedName::clone(&rule.id), rule.quota.clone());
                 let view = views.entry(&rule.id).or_insert_with(new);
                 let usage = shard.shard.limiter().total_usage(&rule.id);
                 view.usage.running += usage.running;

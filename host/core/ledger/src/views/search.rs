@@ -5,14 +5,12 @@
 use std::collections::BinaryHeap;
 use std::sync::Arc;
 
-use quorate_types::feature_level::{FEATURE_LEVEL_PAUSES, FEATURE_LEVEL_TASK_SEARCH};
 use quorate_types::limits::{FRAME_BYTES_MAX, INLINE_BYTES_MAX};
 use quorate_types::queue::{TaskQuery, TaskSearch};
 use quorate_types::service::TaskFilter;
 use quorate_types::task::NAMESPACE_DEFAULT;
-use quorate_types::task_info::{TaskInfo, TaskInfoPage};
-use quorate_types::view::SkippedTasks;
-use quorate_types::{GroupId, RequestError, TaskId, TaskState, Time, cbor};
+use quorate_types::view::{SkippedTasks, TaskPage, TaskView};
+use quorate_types::{GroupId, RequestError, TaskId, Time, cbor};
 
 use super::Views;
 use crate::ledger::Ledger;
@@ -31,11 +29,7 @@ const SCAN_MAX: usize = 10_000;
 struct Filling<'a> {
     search: &'a TaskSearch,
     terms: &'a Terms,
-    /// Whether every node can decode a task with its workflow fields.
-    with_workflows: bool,
-    /// The same for its run.
-    with_runs: bool,
-    page: TaskInfoPage,
+    page: TaskPage,
     tasks: usize,
     bytes: usize,
     scans: usize,
@@ -46,7 +40,7 @@ struct Filling<'a> {
 
 /// A page, and the archived tasks that it lacks.
 pub(super) struct Filled {
-    pub(super) page: TaskInfoPage,
+    pub(super) page: TaskPage,
     /// The tasks with which the page would continue.
     pub(super) unread: Vec<TaskId>,
     pub(super) skipped: SkippedTasks,
@@ -72,15 +66,17 @@ impl Filling<'_> {
             return false;
         };
         self.scans -= 1;
-        let TaskSearch { query, only_roots, waiting, paused, .. } = self.search;
+        let TaskSearch { query, only_roots, waiting, paused, cancelling, .. } = self.search;
+        let is_cancelling = || !task.state().is_final() && shard.journals().is_cancelling(id);
         if waiting.is_none_or(|waiting| waiting == task.is_suspended())
             && paused.is_none_or(|paused| paused == task.is_paused())
+            && cancelling.is_none_or(|wanted| wanted == is_cancelling())
             && (!only_roots || shard.journals().is_root(task.id, shard.listing()))
-            && query.selects(&task.spec.expand())
+            && query.matches(&task.spec.expand())
         {
             let mut view = task.view(shard.clock());
-            view.workflow = self.with_workflows.then(|| shard.journals().workflow_fields(task));
-            view.run = self.with_runs.then(|| run_view(shard, task)).flatten();
+            view.workflow = Some(shard.journals().workflow_fields(task));
+            view.run = run_view(shard, task);
             let bytes = cbor::encode(&view).len();
             if bytes > self.bytes && !self.page.tasks.is_empty() {
                 return false;
@@ -120,7 +116,7 @@ impl Views {
     ///
     /// # Errors
     /// `Invalid` for a malformed cursor.
-    pub fn tasks(&self, filter: &TaskFilter) -> Result<TaskInfoPage, RequestError> {
+    pub fn tasks(&self, filter: &TaskFilter) -> Result<TaskPage, RequestError> {
         self.find_tasks(&filter.clone().into())
     }
 
@@ -128,7 +124,7 @@ impl Views {
     ///
     /// # Errors
     /// `Invalid` for a malformed cursor.
-    pub fn find_tasks(&self, query: &TaskQuery) -> Result<TaskInfoPage, RequestError> {
+    pub fn find_tasks(&self, query: &TaskQuery) -> Result<TaskPage, RequestError> {
         Ok(self.page(&query.clone().into())?.page)
     }
 
@@ -136,7 +132,7 @@ impl Views {
     ///
     /// # Errors
     /// `Invalid` for a malformed cursor.
-    pub fn find_roots(&self, query: &TaskQuery) -> Result<TaskInfoPage, RequestError> {
+    pub fn find_roots(&self, query: &TaskQuery) -> Result<TaskPage, RequestError> {
         Ok(self.page(&TaskSearch::from(query.clone()).roots())?.page)
     }
 
@@ -145,28 +141,16 @@ impl Views {
     ///
     /// # Errors
     /// `Invalid` for a malformed cursor.
-    pub fn search(
-        &self,
-        search: &TaskSearch,
-    ) -> Result<(TaskInfoPage, SkippedTasks), RequestError> {
+    pub fn search(&self, search: &TaskSearch) -> Result<(TaskPage, SkippedTasks), RequestError> {
         self.page(search).map(|filled| (filled.page, filled.skipped))
     }
 
-    /// Like [`Self::task`], with the workflow fields once every node can decode them.
-    pub fn task_with_workflow(&self, id: TaskId) -> Option<TaskInfo> {
+    /// Like [`Self::task`], with the workflow fields.
+    pub fn task_with_workflow(&self, id: TaskId) -> Option<TaskView> {
         let shard = self.shard_of(id)?;
-        let workflow = self.sends_workflows().then(|| shard.workflow_fields(id)).flatten();
-        let run =
-            self.sends_runs().then(|| run_view(&shard.shard, shard.shard.task(id)?)).flatten();
-        Some(TaskInfo { workflow, run, ..shard.task(id)? })
-    }
-
-    fn sends_runs(&self) -> bool {
-        self.system().feature_level() >= FEATURE_LEVEL_PAUSES
-    }
-
-    fn sends_workflows(&self) -> bool {
-        self.system().feature_level() >= FEATURE_LEVEL_TASK_SEARCH
+        let workflow = shard.workflow_fields(id);
+        let run = shard.shard.task(id).and_then(|task| run_view(&shard.shard, task));
+        Some(TaskView { workflow, run, ..shard.task(id)? })
     }
 
     pub(super) fn page(&self, search: &TaskSearch) -> Result<Filled, RequestError> {
@@ -175,9 +159,7 @@ impl Views {
         let mut filling = Filling {
             search,
             terms: &Terms::of_query(query),
-            with_workflows: self.sends_workflows(),
-            with_runs: self.sends_runs(),
-            page: TaskInfoPage { counts: self.counts(namespace), ..TaskInfoPage::default() },
+            page: TaskPage { counts: self.counts(namespace), ..TaskPage::default() },
             tasks: page_size(query),
             bytes: PAGE_BYTES_MAX,
             scans: SCAN_MAX,
@@ -192,7 +174,7 @@ impl Views {
         } else {
             self.fill_by_id(namespace, &mut filling)?
         };
-        let page = TaskInfoPage { cursor, ..filling.page };
+        let page = TaskPage { cursor, ..filling.page };
         Ok(Filled { page, unread: filling.unread, skipped: filling.skipped })
     }
 
@@ -205,11 +187,9 @@ impl Views {
 
     /// A fairness key can choose a task's shard, so every shard is asked.
     fn fill_by_key(&self, namespace: &str, key: &str, filling: &mut Filling<'_>) {
-        let state = filling.search.query.filter.state;
         for shard in self.shards().map(|ledger| &ledger.shard) {
             let Some(id) = shard.listing().with_key(namespace, key) else { continue };
-            let found = shard.task(id).map_or(TaskState::Completed, |task| task.state());
-            if state.is_none_or(|state| state == found) {
+            if shard.listing().state_of(id).is_ok_and(|state| filling.search.allows(state)) {
                 filling.offer(shard, id);
             }
         }
@@ -221,11 +201,11 @@ impl Views {
         namespace: &str,
         filling: &mut Filling<'_>,
     ) -> Result<Option<String>, RequestError> {
-        let query = &filling.search.query;
-        let after = query.filter.cursor.as_deref().map(parse_cursor).transpose()?;
+        let search = filling.search;
+        let after = search.query.filter.cursor.as_deref().map(parse_cursor).transpose()?;
         let mut last = after;
         for shard in self.shards().map(|ledger| &ledger.shard) {
-            for id in shard.listing().ids(namespace, query.filter.state, filling.terms, after) {
+            for id in shard.listing().candidates(namespace, search, filling.terms, after) {
                 if !filling.offer(shard, id) {
                     return Ok(last.map(|id| id.to_string()));
                 }
@@ -242,19 +222,19 @@ impl Views {
         namespace: &str,
         filling: &mut Filling<'_>,
     ) -> Result<Option<String>, RequestError> {
-        let query = &filling.search.query;
+        let search = filling.search;
         let terms = filling.terms;
         let shard_of = |id| self.shard_of(id).map(|ledger| &ledger.shard);
         let latest = |until: TaskId| {
             let shard = shard_of(until)?;
-            let id = shard.listing().latest(namespace, query.filter.state, terms, until)?;
+            let id = shard.listing().latest(namespace, search, terms, until)?;
             // An archived task could be the newest of all.
             Some((
                 shard.task(id).map_or(Time(u64::MAX), |it| shard.clock().display(it.created)),
                 id,
             ))
         };
-        let mut starts: Vec<TaskId> = match &query.filter.cursor {
+        let mut starts: Vec<TaskId> = match &search.query.filter.cursor {
             Some(cursor) => cursor.split('.').map(parse_cursor).collect::<Result<_, _>>()?,
             None => {
                 let shards = self.shards().map(|ledger| &ledger.shard);

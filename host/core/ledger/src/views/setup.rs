@@ -87,14 +87,16 @@ impl Views {
         let on_trial = rollout.filter(|rollout| rollout.current_stage().is_some());
 
         let mut found = SlotPolicies::default();
-        found.active = self.policy(slot).filter(|it| it.digest != Digest::default()).map(applied);
+        let active = self.policy(slot).filter(|it| it.digest != Digest::default());
+        found.active = active.filter(|it| !it.is_withdrawn()).map(applied);
         found.candidate = on_trial.map(|rollout| applied(&rollout.policy));
         found
     }
 }
 
 fn applied(policy: &Policy) -> AppliedPolicy {
-    let Policy { name, digest, config, rules, slot: _, world: _, epoch: _, index: _ } = policy;
+    let Policy { name, digest, config, rules, slot: _, world: _, epoch: _, index: _, standing: _ } =
+        policy;
     let config = String::from_utf8_lossy(config).into_owned();
     let mut applied = AppliedPolicy::new(name.clone(), *digest, config);
     applied.rules = *rules;

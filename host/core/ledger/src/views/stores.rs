@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use quorate_types::doctor::FullStore;
-use quorate_types::session::SessionId;
 use quorate_types::{GroupId, TaskState};
 
 use super::Views;
 use crate::ledger::Ledger;
 use crate::shard::eviction::finished_usage;
+use crate::shard::journals::kept_usage;
 use crate::stores::{Store, Usage};
 
 /// As for the alert `QuorateStoreNearlyFull`.
@@ -99,7 +99,8 @@ impl Views {
 
     fn describe(&self, group: GroupId, store: Store) -> String {
         if store == Store::SessionStreamBytes
-            && let Some(session) = self.group(group).and_then(|it| it.shard.streams().longest())
+            && let Some(shard) = self.group(group)
+            && let Some((session, _bytes)) = shard.shard.streams().longest().next()
         {
             return format!(
                 "the stream of session `{session}`, which drops its oldest events when full,"
@@ -115,14 +116,17 @@ impl Ledger {
         let mut usage = vec![
             Store::ArchivedTasks.usage(self.archived_tasks(), archived_max),
             shard.outbox().usage(),
+            shard.blob_rights().usage(),
             shard.schedules().usage(),
             shard.fairness().quotas().usage(),
             shard.queues().usage(),
         ];
         usage.extend(shard.tasks().usage(shard.journals().open_bytes()));
         usage.extend(finished_usage(shard.tasks(), shard.journals()));
+        usage.extend(kept_usage(shard.listing(), shard.journals()));
         usage.extend(shard.sessions().usage(shard.streams().session_memory()));
-        usage.extend(shard.streams().usage(shard.sessions().uses_disk()));
+        usage.push(shard.streams().shard_usage(shard.sessions().uses_disk()));
+        usage.extend(shard.streams().stream_usage());
         usage.extend(shard.kv.usage());
         usage
     }
@@ -174,10 +178,16 @@ impl Ledger {
             }
             Store::FinishedTasks | Store::FinishedTaskBytes => shard.tasks().finished().heaviest(),
             Store::FinishedJournalBytes => shard.journals().finished().heaviest(),
+            Store::DeadLetters => largest(self.namespaces(), |it| {
+                tasks_in(it, |state| state == TaskState::DeadLetter)
+            }),
+            Store::DeadLetterBytes => shard.tasks().kept().heaviest(),
             Store::ArchivedTasks => shard.archive().shares().heaviest(),
             Store::SessionBytes => largest(kv_namespaces(), |it| shard.kv.state_keys(it)),
-            Store::SessionEventBytes => shard.streams().largest_user(false),
-            Store::SessionStreamBytes => shard.streams().longest().map(SessionId::namespace),
+            Store::SessionEventBytes => shard.streams().largest_in_memory(),
+            Store::SessionStreamBytes => {
+                shard.streams().longest().next().map(|(id, _)| id.namespace())
+            }
             Store::EventBytes => shard.streams().largest_user(shard.sessions().uses_disk()),
             Store::Schedules => {
                 commonest(shard.schedules().records().keys().map(|it| &*it.namespace))
@@ -199,6 +209,7 @@ impl Ledger {
                 commonest(tables.deployments.iter().map(|it| &*it.id.namespace))
             }
             Store::Outbox
+            | Store::BarredBlobs
             | Store::IdempotencyKeys
             | Store::Tokens
             | Store::Swarms

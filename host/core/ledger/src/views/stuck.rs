@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_types::Time;
 use quorate_types::deployment::DeploymentState;
 use quorate_types::doctor::{
     Evictions, PausedRuns, ReachedLimit, StuckDeployment, StuckQueue, StuckRollout, StuckWork,
 };
-use quorate_types::error::legacy::is_deferred_for_space;
+use quorate_types::error::stored::is_deferred_for_space;
 use quorate_types::queue::ScopedName;
+use quorate_types::{TaskState, Time};
 
 use super::Views;
 use crate::ledger::Ledger;
+use crate::shard::journals::{check_kept, kept_usage};
 
 /// The length of each list, so that a report fits a frame. Further items are left out.
 const LISTED_MAX: usize = 100;
@@ -40,7 +41,37 @@ impl Views {
             full: self.shards().flat_map(|shard| reached_limits(shard)).take(LISTED_MAX).collect(),
             paused_runs: self.paused_runs(),
             stores: self.full_stores(archived_max).into_iter().take(LISTED_MAX).collect(),
+            uneven_quotas: self.uneven_quotas(),
+            dead_letters: self.dead_letters(),
+            transcripts: self.kept_transcripts(),
         }
+    }
+
+    fn dead_letters(&self) -> Vec<(String, u64)> {
+        let mut counts = BTreeMap::<&str, u64>::new();
+        for ledger in self.shards() {
+            for namespace in ledger.namespaces().take(SCANNED_MAX) {
+                if let Some(count) = ledger.counts(namespace).get(&TaskState::DeadLetter) {
+                    *counts.entry(namespace).or_default() += count;
+                }
+            }
+        }
+
+        let mut counts = Vec::from_iter(counts);
+        counts.sort_by_key(|(_namespace, count)| std::cmp::Reverse(*count));
+        counts.truncate(LISTED_MAX);
+        counts.into_iter().map(|(namespace, count)| (namespace.to_owned(), count)).collect()
+    }
+
+    fn uneven_quotas(&self) -> Vec<(ScopedName, String)> {
+        let shards = self.layout.shard_count().into();
+        let rules =
+            self.shards().take(1).flat_map(|it| it.shard.fairness().quotas().rules().values());
+        let uneven = rules.filter_map(|rule| {
+            let refusal = rule.quota.check_divisible(shards).err()?;
+            Some((ScopedName::clone(&rule.id), refusal.to_string()))
+        });
+        uneven.take(LISTED_MAX).collect()
     }
 
     fn paused_runs(&self) -> Vec<PausedRuns> {
@@ -153,7 +184,8 @@ fn reached_limits(ledger: &Ledger) -> Vec<ReachedLimit> {
 
     let capacity = shard.tasks().check_capacity(shard.journals().open_bytes());
     let outboxes = shard.outbox().recipients().map(|to| shard.outbox().check_space(to));
-    for error in outboxes.chain([capacity]).filter_map(Result::err) {
+    let kept = kept_usage(shard.listing(), shard.journals()).map(check_kept);
+    for error in outboxes.chain([capacity]).chain(kept).filter_map(Result::err) {
         let subject = format!("shard {}", ledger.group());
         reached.push(ReachedLimit { subject, reason: error.to_string(), task: None });
     }

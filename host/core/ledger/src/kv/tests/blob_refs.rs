@@ -146,3 +146,24 @@ fn lease_end_drops_blob_references() {
     store.act(KvOperation::Revoke(lease)).expect("revoked");
     assert_eq!(store.referenced(), [false, false]);
 }
+
+#[test]
+fn record_of_an_attachment_keeps_no_blob_and_lasts_until_it_is_forgotten() {
+    use crate::AttachmentChange::{Forget, Record};
+    use crate::ShardCommand::ChangeAttachments;
+
+    let blob = Digest::of(b"attached");
+    let mut store = Store::new(KvLimits::default());
+    let before = store.ledger.clone();
+
+    store.apply(ChangeAttachments(Record(vec![blob, blob])));
+    let recorded = store.restored();
+    assert_eq!(Vec::from_iter(recorded.attachments()), [blob]);
+    assert_eq!(recorded.references_since(&before), [blob].into());
+    assert_eq!(recorded.recompute_digest(), recorded.digest());
+    assert!(!recorded.refers_to(&blob));
+
+    store.apply(ChangeAttachments(Forget(vec![blob, Digest::of(b"unknown")])));
+    assert_eq!(store.restored().attachments().count(), 0);
+    assert_eq!(store.ledger.references_since(&recorded), [blob].into());
+}

@@ -1,5 +1,7 @@
 //! The erasure of deleted data from the watch history and from recorded responses.
 
+use std::time::Duration;
+
 use quorate_types::idempotency::Idempotency;
 use quorate_types::kv::{Expect, KvOperation, KvWatch, Op, Revision, Txn, WatchTarget};
 use quorate_types::{Digest, Index, RequestError};
@@ -7,7 +9,7 @@ use quorate_types::{Digest, Index, RequestError};
 use super::{SPACE, Store, acquire, nonce, put};
 use crate::kv::KvLimits;
 use crate::tests::mentions;
-use crate::{Command, FEATURE_LEVEL_SUPPORTED, Outcome, SystemCommand};
+use crate::{Command, Ledger, Outcome};
 
 fn get(key: &str) -> Op {
     Op::Get { key: key.to_owned() }
@@ -90,7 +92,6 @@ fn retry_is_never_executed_after_an_erasure() {
 #[test]
 fn erased_answer_keeps_its_idempotency_key_used() {
     let mut store = Store::new(KvLimits::default());
-    store.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SUPPORTED));
     let key = |name| Idempotency::new(SPACE, name, Digest::default());
     store.apply(Command::RecordKey(key("answered"), "private".into()));
     store.apply(Command::ClaimKey(key("running")));
@@ -115,12 +116,37 @@ fn only_a_stored_value_uses_an_upload() {
 
     store.act(txn(vec![refer(None)])).expect("stored");
     let entry = store.ledger.index();
-    assert_eq!(store.restored().blob_uses(Index(0)).count(), 0);
+    assert_eq!(store.restored().blob_uses(Index(0)).count(), 1, "restoring a value is no use");
 
     store.act(delete("key")).expect("deleted");
     let uses = store.ledger.blob_uses(Index(0)).map(|used| (used.entry, used.blob));
     assert_eq!(Vec::from_iter(uses), [(entry, blob)]);
     assert_eq!(store.ledger.blob_uses(entry).count(), 0);
+}
+
+#[test]
+fn snapshot_has_the_use_of_a_deleted_value_for_an_hour_or_until_a_compaction() {
+    let uses = |ledger: &Ledger| Vec::from_iter(ledger.blob_uses(Index(0)));
+    let store_and_delete = |store: &mut Store| {
+        let value = Digest::of(b"upload").to_string().as_str().into();
+        let refer = Op::Put { key: "key".to_owned(), value, lease: None, expect: None };
+        store.act(txn(vec![refer])).expect("stored");
+        store.act(delete("key")).expect("deleted");
+    };
+    let mut store = Store::new(KvLimits::default());
+
+    store_and_delete(&mut store);
+    assert_eq!(uses(&store.restored()), uses(&store.ledger));
+
+    store.erase(store.ledger.erasures());
+    assert_eq!(uses(&store.restored()), []);
+    assert_eq!(uses(&store.ledger).len(), 1, "the server may not have read the use yet");
+
+    store_and_delete(&mut store);
+    store.advance(Duration::from_secs(3599));
+    assert_eq!(uses(&store.restored()).len(), 1);
+    store.advance(Duration::from_secs(1));
+    assert_eq!(uses(&store.restored()), []);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use quorate_types::queue::{LabelFilter, TaskQuery};
 use quorate_types::recovery::TaskSelector;
 use quorate_types::session::LABEL_SESSION;
 use quorate_types::task::LABEL_FAIRNESS_KEY;
-use quorate_types::{Digest, TaskDefinition};
+use quorate_types::{Digest, TaskSpec};
 
 use crate::set_hash::digest_of;
 
@@ -31,7 +31,7 @@ enum Term<'a> {
 }
 
 impl<'a> Term<'a> {
-    fn all_of(task: &'a TaskDefinition) -> impl Iterator<Item = Self> {
+    fn all_of(task: &'a TaskSpec) -> impl Iterator<Item = Self> {
         // A search also sees these two fields as labels.
         let names =
             task.labels.keys().map(String::as_str).chain([LABEL_FAIRNESS_KEY, LABEL_SESSION]);
@@ -99,7 +99,7 @@ impl Terms {
 pub(crate) struct PackFilter(pub(in crate::shard) Bytes);
 
 impl PackFilter {
-    pub(in crate::shard) fn of(tasks: &[TaskDefinition]) -> Self {
+    pub(in crate::shard) fn of(tasks: &[TaskSpec]) -> Self {
         let terms: BTreeSet<_> = tasks.iter().flat_map(Term::all_of).collect();
         let bytes = (terms.len() * BYTES_PER_TERM).min(tasks.len() * BYTES_PER_TASK_MAX);
 
@@ -128,11 +128,11 @@ mod tests {
     use super::*;
 
     fn filter_of(tasks: usize, labels: usize) -> PackFilter {
-        let task = |task: usize| TaskDefinition {
+        let task = |task: usize| TaskSpec {
             queue: "mail".to_owned(),
             capabilities: vec!["send".to_owned()],
             labels: (0..labels).map(|label| (format!("l{label}"), task.to_string())).collect(),
-            ..TaskDefinition::default()
+            ..TaskSpec::default()
         };
         PackFilter::of(&Vec::from_iter((0..tasks).map(task)))
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use quorate_types::http::DEADLINE_MS_MAX;
-use quorate_types::{Digest, TaskDefinition, TaskId, Time, TraceId};
+use quorate_types::{Digest, TaskId, TaskSpec, Time, TraceId};
 
 use crate::command::SubmitNonce;
 use crate::set_hash::{Canonical, HashWriter, digest_of};
@@ -52,8 +52,8 @@ pub(crate) struct Fingerprint([u8; 6]);
 impl Fingerprint {
     /// Leaves out the trace id, which differs for every request, and `not_before`, which a delay
     /// derives from a time of submission that the stub does not have.
-    pub(crate) fn of_task(spec: TaskDefinition) -> Self {
-        let spec = TaskDefinition { trace: TraceId::default(), not_before: None, ..spec };
+    pub(crate) fn of_task(spec: TaskSpec) -> Self {
+        let spec = TaskSpec { trace: TraceId::default(), not_before: None, ..spec };
         Self(truncated(body_digest(&spec)))
     }
 

@@ -6,24 +6,39 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use quorate_types::{Digest, TaskDefinition, TaskId, Time};
+use quorate_types::{Digest, TaskId, TaskSpec, TaskState, Time};
 
 use super::filter::{PackFilter, Terms};
 use super::prefixes::Prefixes;
 use super::stubs::{Fingerprint, Name, Stubs};
 use crate::command::SubmitNonce;
 use crate::maps::slot;
-use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
+use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash};
 use crate::shard::shares::Shares;
 use crate::shard::task_set::{Block, TaskSet};
 
-/// The tasks of a pack that were in one queue.
+/// The expiry of a pack of kept tasks.
+pub(super) const NEVER: Time = Time(u64::MAX);
+
+/// The tasks of a pack that were in one queue, and ended in one state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Members {
     pub(super) queue: String,
     /// Ids divided by 64, ascending, each with the bitmap of the remainders.
     bitmaps: Vec<(u64, u64)>,
+    /// Absent below feature level 28.
+    #[serde(default = "completed", skip_serializing_if = "is_completed")]
+    pub(super) state: TaskState,
+}
+
+const fn completed() -> TaskState {
+    TaskState::Completed
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_completed(state: &TaskState) -> bool {
+    *state == TaskState::Completed
 }
 
 impl Members {
@@ -31,20 +46,27 @@ impl Members {
         self.bitmaps.iter().copied().map(Block::from_bitmap)
     }
 
+    fn ids(&self) -> impl Iterator<Item = TaskId> {
+        self.blocks().flat_map(Block::tasks).map(|((), id)| id)
+    }
+
     pub(super) fn len(&self) -> u64 {
         self.bitmaps.iter().map(|(_number, bits)| u64::from(bits.count_ones())).sum()
     }
 }
 
-pub(super) fn members<'a>(tasks: impl Iterator<Item = (&'a str, TaskId)>) -> Vec<Members> {
-    let mut queues = BTreeMap::<&str, BTreeMap<u64, u64>>::new();
-    for (queue, id) in tasks {
+pub(super) fn members<'a>(
+    tasks: impl Iterator<Item = (&'a str, TaskState, TaskId)>,
+) -> Vec<Members> {
+    let mut queues = BTreeMap::<(&str, TaskState), BTreeMap<u64, u64>>::new();
+    for (queue, state, id) in tasks {
         let (number, bit) = Block::of((), id).bitmap();
-        *queues.entry(queue).or_default().entry(number).or_default() |= bit;
+        *queues.entry((queue, state)).or_default().entry(number).or_default() |= bit;
     }
-    let part = |(queue, bitmaps): (&str, _)| Members {
+    let part = |((queue, state), bitmaps): ((&str, _), _)| Members {
         queue: queue.to_owned(),
         bitmaps: Vec::from_iter(bitmaps),
+        state,
     };
     queues.into_iter().map(part).collect()
 }
@@ -57,7 +79,7 @@ pub(crate) struct Pack {
     pub(in crate::shard) number: u32,
     pub(crate) digest: Digest,
     pub(crate) namespace: String,
-    /// The latest end of a task's retention.
+    /// The latest end of a task's retention, or [`NEVER`].
     pub(super) expires: Time,
     /// The file and the stubs may have further tasks, which do not count.
     pub(super) members: Vec<Members>,
@@ -74,7 +96,17 @@ pub(crate) struct Pack {
     pub(super) filter: PackFilter,
 }
 
-canonical!(Members { queue, bitmaps });
+impl Canonical for Members {
+    fn write(&self, out: &mut HashWriter) {
+        let Self { queue, bitmaps, state } = self;
+        queue.write(out);
+        bitmaps.write(out);
+        // Completed tasks add nothing, so the digest matches that of older feature levels.
+        if !is_completed(state) {
+            state.to_string().write(out);
+        }
+    }
+}
 
 impl Canonical for Pack {
     fn write(&self, out: &mut HashWriter) {
@@ -112,18 +144,26 @@ impl Canonical for Pack {
 impl Pack {
     /// The tasks, each with its queue.
     pub(crate) fn tasks(&self) -> impl Iterator<Item = (&str, TaskId)> {
-        self.members.iter().flat_map(|part| {
-            part.blocks().flat_map(Block::tasks).map(|((), id)| (part.queue.as_str(), id))
-        })
+        self.members.iter().flat_map(|part| part.ids().map(|id| (part.queue.as_str(), id)))
+    }
+
+    pub(super) fn members_without(&self, removed: &BTreeSet<TaskId>) -> Vec<Members> {
+        let parts = self.members.iter();
+        let all = parts.flat_map(|part| part.ids().map(|id| (&*part.queue, part.state, id)));
+        members(all.filter(|(_queue, _state, id)| !removed.contains(id)))
     }
 
     pub(crate) fn queue_of(&self, task: TaskId) -> Option<&str> {
+        self.part_of(task).map(|part| part.queue.as_str())
+    }
+
+    fn part_of(&self, task: TaskId) -> Option<&Members> {
         let (number, bit) = Block::of((), task).bitmap();
         let has_task = |part: &&Members| {
             let at = part.bitmaps.binary_search_by_key(&number, |(number, _bits)| *number);
             at.is_ok_and(|at| part.bitmaps[at].1 & bit != 0)
         };
-        self.members.iter().find(has_task).map(|part| part.queue.as_str())
+        self.members.iter().find(has_task)
     }
 
     pub(super) fn len(&self) -> u64 {
@@ -150,13 +190,17 @@ pub(crate) struct Archive {
     sum: SetHash,
     /// By the number of a block of ids, and then of a pack.
     bitmaps: OrdMap<(u64, u32), u64>,
-    by_namespace: OrdMap<Arc<str>, TaskSet>,
+    by_namespace: OrdMap<Arc<str>, OrdMap<TaskState, TaskSet>>,
     /// Packs by their expiry, weighed by their tasks.
     shares: Shares<u32>,
+    /// The same for the packs that never expire.
+    kept: Shares<u32>,
     prefixes: [Prefixes; 2],
     nonces_until: OrdSet<(Time, u32)>,
     /// The packs that a read has found to be lost. Only a reader's copy of the state has any.
     lost: BTreeSet<Digest>,
+    /// The kept tasks that a read has loaded, each with its pack. Only a reader's copy has any.
+    loaded: OrdMap<TaskId, Digest>,
 }
 
 impl Archive {
@@ -172,8 +216,25 @@ impl Archive {
         &self.shares
     }
 
-    pub(crate) fn tasks_of(&self, namespace: &str) -> Option<&TaskSet> {
-        self.by_namespace.get(namespace)
+    pub(crate) const fn kept(&self) -> &Shares<u32> {
+        &self.kept
+    }
+
+    pub(crate) fn namespaces(&self) -> impl Iterator<Item = &str> {
+        self.by_namespace.keys().map(Arc::as_ref)
+    }
+
+    /// A namespace's tasks in each state that has any.
+    pub(crate) fn tasks_of<'a>(
+        &'a self,
+        namespace: &str,
+    ) -> impl Iterator<Item = (TaskState, &'a TaskSet)> + use<'a> {
+        let sets = self.by_namespace.get(namespace).into_iter().flatten();
+        sets.map(|(state, tasks)| (*state, tasks))
+    }
+
+    pub(crate) fn state_of(&self, task: TaskId) -> Option<TaskState> {
+        Some(self.pack_of(task)?.part_of(task)?.state)
     }
 
     pub(crate) fn pack_of(&self, task: TaskId) -> Option<&Arc<Pack>> {
@@ -212,21 +273,25 @@ impl Archive {
         Block::from_bitmap((number, bits & !all_but_first))
     }
 
-    /// A namespace's later tasks that [`Self::narrow`] leaves, ascending.
+    /// The later tasks of a set that [`Self::narrow`] leaves, ascending.
     pub(crate) fn after(
         &self,
-        namespace: &str,
+        tasks: &TaskSet,
         terms: &Terms,
         task: TaskId,
     ) -> impl Iterator<Item = TaskId> {
-        let narrow = move |block| self.narrow(block, terms);
-        self.tasks_of(namespace).into_iter().flat_map(move |tasks| tasks.after(Some(task), narrow))
+        tasks.after(Some(task), move |block| self.narrow(block, terms))
     }
 
-    /// A namespace's previous task that [`Self::narrow`] leaves.
-    pub(crate) fn before(&self, namespace: &str, terms: &Terms, task: TaskId) -> Option<TaskId> {
+    /// The previous task of a set that [`Self::narrow`] leaves.
+    pub(crate) fn before(&self, tasks: &TaskSet, terms: &Terms, task: TaskId) -> Option<TaskId> {
         let until = TaskId(task.0.checked_sub(1)?);
-        self.tasks_of(namespace)?.latest(until, |block| self.narrow(block, terms))
+        tasks.latest(until, |block| self.narrow(block, terms))
+    }
+
+    /// Whether the task is in a pack that may match a search, and is not known to be lost.
+    pub(in crate::shard) fn is_unread(&self, task: TaskId, terms: &Terms) -> bool {
+        self.contains(task) && !self.is_lost(task) && !self.excludes(task, terms)
     }
 
     /// Whether this read has found the task's pack to be lost.
@@ -240,11 +305,23 @@ impl Archive {
         self.lost.insert(pack);
     }
 
+    /// The pack from which this read has loaded a kept task.
+    pub(in crate::shard) fn source_of(&self, task: TaskId) -> Option<Digest> {
+        self.loaded.get(&task).copied()
+    }
+
+    /// Notes the pack of a task that is about to be loaded. Only a reader's copy may do this.
+    pub(in crate::shard) fn mark_loaded(&mut self, task: TaskId) {
+        let pack = self.pack_of(task).filter(|pack| pack.expires == NEVER);
+        let source = pack.map(|pack| (task, pack.digest));
+        self.loaded.extend(source);
+    }
+
     /// The task in `shard` that has the idempotency key of `spec`, or this nonce if there is no key.
     pub(crate) fn find(
         &self,
         shard: u16,
-        spec: &TaskDefinition,
+        spec: &TaskSpec,
         nonce: SubmitNonce,
     ) -> Option<(TaskId, Fingerprint)> {
         match &spec.idempotency_key {
@@ -325,29 +402,40 @@ impl Archive {
         Some(pack)
     }
 
+    fn index_members(&mut self, pack: &Pack, part: &Members, present: bool) {
+        let by_state = slot(&mut self.by_namespace, &pack.namespace);
+        let tasks = by_state.entry(part.state).or_default();
+        for block in part.blocks() {
+            let (at, bits) = block.bitmap();
+            if present {
+                tasks.insert_block(block);
+                *self.bitmaps.entry((at, pack.number)).or_default() |= bits;
+            } else {
+                tasks.remove_block(block);
+                self.bitmaps.remove(&(at, pack.number));
+            }
+        }
+
+        if tasks.is_empty() {
+            by_state.remove(&part.state);
+        }
+        if by_state.is_empty() {
+            self.by_namespace.remove(pack.namespace.as_str());
+        }
+    }
+
     /// Skips the stubs that `other`, the pack's previous or next version, has too.
     fn index(&mut self, pack: &Pack, other: Option<&Pack>, present: bool) {
-        let (number, namespace) = (pack.number, pack.namespace.as_str());
+        let number = pack.number;
+        let namespace = pack.namespace.as_str();
         if present {
             self.sum.add(pack.hash())
         } else {
             self.sum.remove(pack.hash())
         }
-        self.shares.count(namespace, Some((pack.expires, number)), pack.len(), present);
-        let tasks = slot(&mut self.by_namespace, namespace);
-        for block in pack.members.iter().flat_map(Members::blocks) {
-            let (at, bits) = block.bitmap();
-            if present {
-                tasks.insert_block(block);
-                *self.bitmaps.entry((at, number)).or_default() |= bits;
-            } else {
-                tasks.remove_block(block);
-                self.bitmaps.remove(&(at, number));
-            }
-        }
-        if tasks.is_empty() {
-            self.by_namespace.remove(namespace);
-        }
+        let shares = if pack.expires == NEVER { &mut self.kept } else { &mut self.shares };
+        shares.count(namespace, Some((pack.expires, number)), pack.len(), present);
+        pack.members.iter().for_each(|part| self.index_members(pack, part, present));
         for (kind, stubs) in pack.stubs().into_iter().enumerate() {
             if other.is_none_or(|other| other.stubs()[kind] != stubs) {
                 stubs.prefixes().for_each(|it| self.prefixes[kind].set(it, number, present));

@@ -11,11 +11,13 @@ use crate::outcome::{AssignError, Outcome};
 use crate::shard::context::Ctx;
 use crate::shard::epochs::Epochs;
 use crate::shard::fairness::Claims;
+use crate::shard::journals::Journals;
 use crate::shard::task::{Task, TaskLease};
 
 pub(in crate::shard) fn assign(
     cx: &mut Ctx<'_>,
     epochs: &mut Epochs,
+    journals: &mut Journals,
     assignments: Vec<Assignment>,
 ) -> Outcome {
     // Each change of a counter costs two hashes, so the counters change once per command.
@@ -24,7 +26,7 @@ pub(in crate::shard) fn assign(
     cx.events.reserve(assignments.len());
     let responses = assignments.into_iter().map(|one| {
         let Assignment { agent, policy_epoch, .. } = one;
-        let token = assign_one(cx, epochs, one)?;
+        let token = assign_one(cx, epochs, journals, one)?;
         *by_agent.entry(agent).or_default() += 1;
         *by_epoch.entry(policy_epoch).or_default() += 1;
         Ok(token)
@@ -39,6 +41,7 @@ pub(in crate::shard) fn assign(
 fn assign_one(
     cx: &mut Ctx<'_>,
     epochs: &Epochs,
+    journals: &mut Journals,
     assignment: Assignment,
 ) -> Result<Token, AssignError> {
     let task = cx.task(assignment.task).ok_or(AssignError::NoTask)?;
@@ -71,12 +74,23 @@ fn assign_one(
         ended: None,
     };
     let resumes = task.start_attempt(lease, decision);
+    if assignment.checks_replay && !task.run().checks_replay {
+        journals.note_upgrade(cx, &task);
+    }
+
+    let pauses = assignment.pauses
+        || assignment.pauses_once_begun
+            && (task.spec.session().is_some() || journals.has_begun(&task));
     task.update_run(|run| {
         run.version = assignment.version;
-        // A run whose results are compared has no journal to keep. Other runs keep the option,
-        // also if a rollout gives an attempt to a worker without it.
-        run.pauses |= assignment.pauses && !is_compared;
+        // A run whose results are compared has no journal to keep. Other runs go on pausing, also
+        // if a rollout gives an attempt to a worker that would not.
+        run.pauses |= pauses && !is_compared;
+        run.pauses_once_begun = assignment.pauses_once_begun;
+        run.checks_replay = assignment.checks_replay;
+        run.until_retry = false;
     });
+    journals.on_attempt_started(cx, &mut task, resumes);
 
     cx.events.push(task.event(task.lease(), resumes.then(|| "resumed".to_owned())));
     cx.store.put(task);

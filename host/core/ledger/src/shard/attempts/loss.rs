@@ -119,7 +119,7 @@ pub(in crate::shard) fn revoke(
         task.progress_mut().error = Some(reason.clone());
 
         let end = End::of_exhausted(&task);
-        let is_paused = end == End::Paused && !journals.is_cancelling(id);
+        let is_paused = end == End::Paused && journals.may_pause(&task);
         give_up(cx, journals, task, &lease, reason, end);
         return Some(if is_paused { Revoked::Requeued } else { Revoked::Dead });
     };

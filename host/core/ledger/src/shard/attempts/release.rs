@@ -65,8 +65,7 @@ pub(super) fn failed(
     } else {
         retry && task.has_attempts_left() && !task.has_failed_to_stop() && !is_abandoned
     };
-    // A grace period limits the retries of a run that is being cancelled.
-    let may_pause = again && task.outlasts_failures() && !journals.is_cancelling(task.id);
+    let may_pause = again && task.outlasts_failures() && journals.may_pause(&task);
     let is_time_up = may_pause && task.note_outage(cx.at.now);
 
     let delay = task.planned_delay(plan.as_ref()).filter(|_delay| again && !is_time_up);
@@ -96,8 +95,7 @@ impl End {
     }
 }
 
-/// Ends a task's last attempt. The task is paused or becomes a dead letter, unless it is being
-/// cancelled.
+/// Ends a task's last attempt. The task is paused, ends its cancel, or becomes a dead letter.
 pub(super) fn give_up(
     cx: &mut Ctx<'_>,
     journals: &Journals,
@@ -107,15 +105,15 @@ pub(super) fn give_up(
     end: End,
 ) {
     let at = cx.at.now;
-    let stage = if journals.is_cancelling(task.id) {
+    let stage = if end == End::Paused && journals.may_pause(&task) {
+        task.note_pause(at);
+        Phase::Paused { at }
+    } else if journals.is_cancelling(task.id) {
         let run = task.run();
         let has_interrupted = run.cancel.is_some_and(|cancel| cancel.has_interrupted);
         let is_clean = end == End::Permanent && has_interrupted && run.failing.is_none();
         task.end_cancel(if is_clean { CancelOutcome::Compensated } else { CancelOutcome::Failed });
         Phase::Cancelled { at }
-    } else if end == End::Paused {
-        task.note_pause(at);
-        Phase::Paused { at }
     } else {
         let parent = journals.parent(task.id).and_then(|parent| cx.task(parent.task));
         if end == End::Permanent && parent.is_some_and(|parent| parent.run().pauses) {

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use quorate_types::attestation::AttemptFailure;
-use quorate_types::error::legacy::DEFERRED;
+use quorate_types::error::stored::DEFERRED;
 use quorate_types::limits::DEFER_MS_MAX;
 use quorate_types::recovery::RecoveryPlan;
 use quorate_types::session::Effects;
@@ -16,27 +16,22 @@ use quorate_types::{Payload, RequestError, TaskId, Token};
 
 use super::attestation::attest;
 use super::release::{End, completed, failed, give_up, record_failure};
+use crate::command::OnFull;
 use crate::limits::{check_payload, clip};
 use crate::outcome::{Outcome, StepResult};
 use crate::shard::context::Ctx;
 use crate::shard::journals::Journals;
+use crate::shard::sessions::Replaced;
 use crate::shard::task::{Phase, Task, TaskLease};
 
 /// A workflow whose result or state has no space waits this long for each attempt in its record, which
 /// holds 16. The delay is part of the replicated state.
 const NO_SPACE_DELAY_MS: u64 = 2_000;
-
-/// The treatment of a task with a journal, if its result or state exceeds a cap.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::shard) enum OnFull {
-    /// Entries below feature level 27 must keep this outcome.
-    Fail,
-    Defer,
-}
+const NO_COMPENSATION: &str = "ended: it did not compensate, so its cancel moves to its last wait";
 
 pub(in crate::shard) fn finish_all(
     cx: &mut Ctx<'_>,
-    journals: &Journals,
+    journals: &mut Journals,
     namespace: Option<&str>,
     attempts: Vec<(AttemptEnd, Option<RecoveryPlan>)>,
     on_full: OnFull,
@@ -49,7 +44,7 @@ pub(in crate::shard) fn finish_all(
 /// Ends an attempt with its result or failure. The task must be in `namespace`, if one is given.
 pub(in crate::shard) fn finish(
     cx: &mut Ctx<'_>,
-    journals: &Journals,
+    journals: &mut Journals,
     namespace: Option<&str>,
     end: AttemptEnd,
     plan: Option<RecoveryPlan>,
@@ -92,6 +87,10 @@ fn complete(
     }
     let lease = cx.check_token(&task, token)?;
     reject_unsigned(lease, id)?;
+    if task.is_cancel_tentative() {
+        cx.end(&task, Phase::Cancelled { at: cx.at.now }, "cancelled before its result arrived");
+        return Err(RequestError::Conflict(format!("task {id} is cancelled")));
+    }
 
     let has_saves = journals.saves(id).next().is_some();
     let effects = effects.or_else(|| has_saves.then(Box::default));
@@ -165,7 +164,7 @@ fn commit_effects(
         cx.store.sessions().check_changes(session, &state, cx.kv)?;
 
         changes.values().flatten().chain(append.values()).for_each(|value| cx.note_state(value));
-        cx.store.change_state(session, state, cx.kv);
+        cx.store.change_state(session, state, Replaced::Dropped, cx.kv);
     }
     cx.store_events(task, &events, journals.seq(task.id));
     Ok(())
@@ -173,7 +172,7 @@ fn commit_effects(
 
 fn fail(
     cx: &mut Ctx<'_>,
-    journals: &Journals,
+    journals: &mut Journals,
     id: TaskId,
     token: Token,
     failure: AttemptFailure,
@@ -186,7 +185,15 @@ fn fail(
     let lease = cx.check_token(&task, token)?;
     reject_unsigned(lease, id)?;
 
-    failed(cx, journals, Task::clone(&task), lease, token, failure, plan);
+    let mut task = Task::clone(&task);
+    if !failure.retry && journals.return_to_last_wait(cx, &mut task) {
+        // A repeated report is recognized by this token.
+        task.progress_mut().failed = Some(token);
+        task.attempt_ended(token, NO_COMPENSATION.to_owned());
+        cx.release(task, lease, Phase::Retrying { at: cx.at.now }, NO_COMPENSATION.to_owned());
+    } else {
+        failed(cx, journals, task, lease, token, failure, plan);
+    }
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::queue::ScopedName;
 use quorate_types::quota::QuotaUsage;
-use quorate_types::{Faults, RequestError, TaskDefinition, TaskId, TaskState, Time};
+use quorate_types::{Faults, RequestError, TaskId, TaskSpec, TaskState, Time};
 
 use super::Fairness;
 use super::keys::{Key, KeyIndex};
@@ -232,7 +232,7 @@ impl<'a> Limiter<'a> {
     }
 
     /// Checks that no quota on waiting tasks refuses a submission.
-    pub(in crate::shard) fn check_waiting(self, spec: &TaskDefinition) -> Result<(), RequestError> {
+    pub(in crate::shard) fn check_waiting(self, spec: &TaskSpec) -> Result<(), RequestError> {
         let member = Member {
             namespace: &spec.namespace,
             queue: &spec.queue,

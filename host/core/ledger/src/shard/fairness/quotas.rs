@@ -11,7 +11,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use quorate_types::queue::ScopedName;
-use quorate_types::quota::{QuotaChange, QuotaRule, StoredAmounts};
+use quorate_types::quota::{Quota, QuotaChange, StoredAmounts};
 use quorate_types::{RequestError, Time};
 
 use crate::limits::{check_name, check_plain_name};
@@ -36,7 +36,7 @@ const DEMAND_HORIZON: Duration = Duration::from_secs(30);
 #[serde(deny_unknown_fields)]
 pub(crate) struct Rule {
     pub(crate) id: Arc<ScopedName>,
-    pub(crate) quota: QuotaRule,
+    pub(crate) quota: Quota,
     shards: u16,
 }
 

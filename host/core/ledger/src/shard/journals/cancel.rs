@@ -2,16 +2,18 @@
 //! grace period.
 //!
 //! A *stop* is a graceful cancel whose grace period counts from the end of the running steps, so
-//! that it never cuts a payment short.
+//! that it never cuts a payment short. A cancel without a grace period has no time limit; see
+//! [`compensation`](super::compensation).
 
 use std::time::Duration;
 
 use quorate_types::run::{CANCEL_STOP, CancelOutcome, STOP_GRACE_MS};
-use quorate_types::workflow::{ENTRY_CANCEL, EntryKind};
+use quorate_types::workflow::{ENTRY_CANCEL, EntryKind, TIMER_MS_MAX};
 use quorate_types::{Payload, TaskId, TaskState, Time};
 
 use super::records::{Cascade, Entry};
 use super::table::Journals;
+use crate::command::CancelKind;
 use crate::shard::context::Ctx;
 use crate::shard::task::{Phase, Task};
 
@@ -20,30 +22,13 @@ const STOP_GRACE: Duration = Duration::from_millis(STOP_GRACE_MS);
 const START_WAIT_MAX: Duration = Duration::from_secs(600);
 const OUT_OF_TIME: &str = "cancelled at the end of its grace period";
 
-/// The rules of a cancel.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::shard) enum CancelKind {
-    /// Those below feature level 27, which record nothing in the task and wake only a suspended one.
-    Legacy,
-    Graceful,
-    Stop,
-    /// A stop that lets a handler run even if it has recorded nothing, so that it can keep its
-    /// message.
-    StopAndRun,
-}
-
-impl CancelKind {
-    /// The kind that the children of a task inherit.
-    pub(super) fn of(task: &Task) -> Self {
-        match task.run().cancel {
-            None => Self::Legacy,
-            Some(cancel) if cancel.is_stop => Self::Stop,
-            Some(_) => Self::Graceful,
-        }
-    }
-
-    const fn is_stop(self) -> bool {
-        matches!(self, Self::Stop | Self::StopAndRun)
+/// The kind of cancel that the children of a task inherit.
+pub(super) fn inherited_kind(task: &Task) -> CancelKind {
+    match task.run().cancel {
+        None => CancelKind::Plain,
+        Some(cancel) if cancel.is_stop => CancelKind::Stop,
+        Some(_) if task.unlimited_cancel().is_some() => CancelKind::Unlimited,
+        Some(_) => CancelKind::Graceful,
     }
 }
 
@@ -60,6 +45,22 @@ impl Journals {
         self.cancel_as(cx, id, end, kind, "cancelled by its owner");
     }
 
+    /// Cancels a task, which gets as long as it needs if it `compensates`, and otherwise no time.
+    pub(in crate::shard) fn cancel(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: TaskId,
+        compensates: bool,
+        reason: &str,
+    ) {
+        if compensates {
+            let end = cx.at.now + Duration::from_millis(TIMER_MS_MAX);
+            self.cancel_as(cx, id, end, CancelKind::Unlimited, reason);
+        } else {
+            self.cancel_by(cx, id, cx.at.now, reason);
+        }
+    }
+
     /// Cancels a task at once, or shortens its grace period.
     pub(in crate::shard) fn cancel_by(
         &mut self,
@@ -68,12 +69,19 @@ impl Journals {
         end: Time,
         reason: &str,
     ) {
-        self.cancel_as(cx, id, end, CancelKind::Legacy, reason);
+        self.cancel_as(cx, id, end, CancelKind::Plain, reason);
     }
 
     pub(in crate::shard) fn stop(&mut self, cx: &mut Ctx<'_>, id: TaskId, kind: CancelKind) {
+        let unlimited = cx.task(id).filter(|task| task.unlimited_cancel().is_some());
+        // A compensation keeps its time, unless it is failing and so blocks its session.
+        if unlimited.is_some_and(|task| task.run().outage.is_none() && !task.is_cancel_tentative())
+        {
+            return;
+        }
+
         // A second stop must not shorten the time that the first one has granted.
-        let granted = self.get(id).and_then(|workflow| workflow.cancel_by);
+        let granted = self.get(id).and_then(|it| it.cancel_by).filter(|_end| unlimited.is_none());
         let end = granted.unwrap_or(Time::ZERO).max(cx.at.now + STOP_GRACE);
         self.cancel_as(cx, id, end, kind, "stopped");
     }
@@ -88,12 +96,24 @@ impl Journals {
     ) {
         let now = cx.at.now;
         let Some(task) = cx.tasks().unfinished(id) else { return };
-        let has_run = task.progress().attempts > 0 && self.size(id).entries > 0;
+        let is_unlimited = kind == CancelKind::Unlimited;
+        if is_unlimited && self.is_cancelling(id) {
+            return;
+        }
+
+        let has_journal =
+            if is_unlimited { self.has_begun(task) } else { self.size(id).entries > 0 };
+        let has_run = task.progress().attempts > 0 && has_journal;
         let has_handler = has_run || task.lease().is_some() || kind == CancelKind::StopAndRun;
-        let is_graceful = end > now && has_handler && task.spec.liars_max == 0;
+        let was_unlimited = task.unlimited_cancel().is_some();
+        // Waking such a compensation would repeat the step that it has paused after.
+        let must_not_run = was_unlimited
+            && task.run().until_retry
+            && task.run().cancel.is_some_and(|cancel| cancel.has_interrupted);
+        let is_graceful = end > now && has_handler && task.spec.liars_max == 0 && !must_not_run;
 
         // A stopped turn cannot be retried, however it ends.
-        if kind.is_stop() || is_graceful && kind != CancelKind::Legacy {
+        if kind.is_stop() || is_graceful && kind != CancelKind::Plain {
             cx.amend(id, |task| task.begin_cancel(kind.is_stop()));
         }
         if !is_graceful {
@@ -101,6 +121,10 @@ impl Journals {
                 self.update(id, |workflow| workflow.cancel_by = None);
             }
             return cx.end_if_open(id, Phase::Cancelled { at: now }, reason);
+        }
+        if was_unlimited {
+            self.limit_cancel(cx, id, end);
+            return end_delay(cx, id);
         }
 
         let next_id = cx.tasks().next_id();
@@ -115,6 +139,9 @@ impl Journals {
         if was_cancelling {
             return;
         }
+        if is_unlimited {
+            self.begin_unlimited_cancel(cx, id, has_run);
+        }
 
         let mut entry = Entry::new(id, ENTRY_CANCEL.to_owned(), EntryKind::Cancel, now);
         entry.content.due = Some(end);
@@ -122,7 +149,7 @@ impl Journals {
         self.settle(cx, entry);
 
         self.wake(cx, id, "it is being cancelled");
-        if kind != CancelKind::Legacy {
+        if kind != CancelKind::Plain {
             end_delay(cx, id);
         }
     }
@@ -143,6 +170,11 @@ impl Journals {
             .is_some_and(|task| self.is_finishing_steps(task) || self.awaits_start(task, now))
         {
             return self.restart_grace(now, id);
+        }
+
+        if task.as_ref().is_some_and(|task| task.is_cancel_tentative()) {
+            cx.end_if_open(id, Phase::Cancelled { at: now }, "cancelled, with no step to undo");
+            return self.on_finished(cx, id);
         }
 
         if task.is_some_and(|task| task.run().cancel.is_some()) {

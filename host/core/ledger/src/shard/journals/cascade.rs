@@ -2,15 +2,25 @@
 
 use std::sync::Arc;
 
-use quorate_types::{EventKind, TaskId};
+use quorate_types::{EventKind, TaskId, TaskState, Time};
 
-use super::cancel::CancelKind;
+use super::cancel::inherited_kind;
 use super::records::Cascade;
 use super::table::Journals;
+use crate::command::CancelKind;
 use crate::limits::SWEEP_MAX;
 use crate::shard::context::Ctx;
 use crate::shard::task::Task;
 use crate::shard::tasks::Tasks;
+
+/// Whether the unfinished children of an ended task get as long as they need. They do not if it was
+/// cancelled at once or with a grace period, which ends at `cancel_by`.
+fn lets_children_compensate(parent: &Task, cancel_by: Option<Time>) -> bool {
+    match cancel_by {
+        Some(_end) => parent.unlimited_cancel().is_some(),
+        None => parent.state() != TaskState::Cancelled && parent.run().has_safe_defaults(),
+    }
+}
 
 impl Journals {
     /// Acts on the tasks whose end is reported in the events from `seen` on. Then runs cascades until
@@ -44,6 +54,8 @@ impl Journals {
             return;
         };
         self.settle_watchers(cx, &task);
+        // The children that end with a dead letter can then move to disk with it.
+        let is_kept = self.keep_if_needed(cx, id);
 
         let Some(workflow) = self.get(id).filter(|it| it.finished.is_none()) else { return };
         if matches!(workflow.cascade, Some(Cascade::Grace(_))) {
@@ -58,6 +70,7 @@ impl Journals {
             workflow.missing = 0;
             workflow.namespace = Some(task.spec.namespace.as_str().into());
             workflow.is_completed = task.result().is_some();
+            workflow.is_kept = is_kept;
             workflow.cascade = cascade.then_some(Cascade::End);
         });
     }
@@ -92,6 +105,14 @@ impl Journals {
 
         match (cascade, cancel_by) {
             (Some(Cascade::End), _) => {
+                let parent = cx.task(id);
+                if parent.is_some_and(|parent| lets_children_compensate(parent, cancel_by)) {
+                    children
+                        .into_iter()
+                        .for_each(|it| self.cancel(cx, it, true, "its parent ended"));
+                    return;
+                }
+
                 for child in children {
                     // A child that shares the parent's grace period may use all of it.
                     let end = cancel_by.filter(|_end| self.is_cancelling(child));
@@ -103,7 +124,7 @@ impl Journals {
                 }
             }
             (Some(Cascade::Grace(before)), Some(end)) => {
-                let kind = cx.task(id).map_or(CancelKind::Legacy, |task| CancelKind::of(task));
+                let kind = cx.task(id).map_or(CancelKind::Plain, |task| inherited_kind(task));
                 for child in children.into_iter().filter(|child| *child < before) {
                     self.cancel_as(cx, child, end, kind, "its parent was cancelled");
                 }
@@ -122,9 +143,11 @@ impl Journals {
             if self.get(id).is_some_and(|workflow| workflow.cascade.is_some()) {
                 self.run_cascade(cx, id);
             }
+            let linked: Vec<_> = self.retried_with(id).collect();
             names.extend(self.entries(id, 0).map(|entry| entry.content.name.clone()));
             names.iter().for_each(|name| self.drop_entry(id, name, &mut cx.store.journal_blobs()));
             self.remove_workflow(id);
+            linked.into_iter().for_each(|linked| self.stop_keeping(cx, linked));
         }
 
         cx.store.purge(id);

@@ -17,6 +17,9 @@ use crate::shard::blobs::JournalBlobs;
 use crate::shard::cold::{ColdPacks, PackRef};
 use crate::shard::sessions::Values;
 
+/// A kept task with more such values moves them, instead of waiting for the archive.
+const KEPT_BYTES_MAX: u64 = 512 << 10;
+
 pub(crate) fn value_checksum(value: &[u8]) -> u64 {
     let Digest(bytes) = Digest::of(value);
     bytes.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
@@ -26,7 +29,7 @@ pub(crate) fn value_checksum(value: &[u8]) -> u64 {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ColdIndex {
     pub(super) packs: ColdPacks,
-    /// The bytes that each unfinished task could move, and their sum.
+    /// The bytes that each unfinished or kept task could move, and their sum.
     movable: OrdMap<TaskId, u64>,
     movable_bytes: u64,
     /// The completed tasks that have values on disk.
@@ -53,7 +56,11 @@ impl ColdIndex {
     pub(super) fn update(&mut self, task: TaskId, size: JournalSize, workflow: Option<&Workflow>) {
         let has_ended = workflow.is_some_and(|it| it.finished.is_some());
         self.movable_bytes -= self.movable.remove(&task).unwrap_or(0);
-        if !has_ended && size.movable_bytes > 0 {
+        // A dead letter that the archive cannot take would otherwise stay in memory for good.
+        let is_large = size.cold > 0 || size.movable_bytes > KEPT_BYTES_MAX;
+        let may_move =
+            !has_ended || is_large && workflow.is_some_and(|it| it.is_kept && !it.is_completed);
+        if may_move && size.movable_bytes > 0 {
             self.movable.insert(task, size.movable_bytes);
             self.movable_bytes += size.movable_bytes;
         }

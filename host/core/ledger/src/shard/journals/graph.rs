@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_types::workflow::{
     EntryKind, GraphSubmitted, GraphTask, WAIT_NAMES_MAX, WRITE_ENTRIES_MAX,
 };
-use quorate_types::{Digest, RequestError, Submission, TaskDefinition, TaskId, TraceId};
+use quorate_types::{Digest, RequestError, Submission, TaskId, TaskSpec, TraceId};
 
 use super::records::Entry;
 use super::table::Journals;
-use super::write::check_entry_name;
+use super::write_checks::check_entry_name;
 use crate::limits::{check_task, clip};
 use crate::outcome::{Outcome, StepResult};
 use crate::set_hash::digest_of;
@@ -114,7 +114,7 @@ fn find_cycle<'a>(tasks: &BTreeMap<&'a str, &'a GraphTask>) -> Option<Vec<&'a st
 /// Covers everything but the trace ids and nonces, which differ for every request.
 fn graph_digest(tasks: &[GraphTask]) -> Digest {
     let part = |GraphTask { name, after, submission }: &GraphTask| {
-        let spec = TaskDefinition { trace: TraceId::default(), ..submission.spec.clone() };
+        let spec = TaskSpec { trace: TraceId::default(), ..submission.spec.clone() };
         (name.clone(), after.clone(), (body_digest(&spec), submission.delay_ms))
     };
     digest_of("task-graph", &tasks.iter().map(part).collect::<Vec<_>>())
@@ -140,6 +140,7 @@ impl Journals {
             }
             return Ok(Outcome::GraphSubmitted(GraphSubmitted { tasks, existed }));
         }
+        self.check_dead_letters(cx, &identity.spec.namespace)?;
         graph.iter().try_for_each(|task| cx.admit(&task.submission.spec, self.open_bytes()))?;
         let inputs = graph.iter().map(|task| &task.submission.spec.input);
         cx.check_blob_cap(&identity.spec.namespace, inputs, [])?;

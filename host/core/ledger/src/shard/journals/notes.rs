@@ -6,28 +6,19 @@ use quorate_types::{Payload, RequestError, TaskId};
 
 use super::records::{Entry, inline_bytes};
 use super::table::Journals;
+use crate::command::Notes;
 use crate::limits::{check_payload, check_timer};
 use crate::shard::blobs::JournalBlobs;
+use crate::shard::context::Ctx;
 use crate::shard::task::Task;
 
-/// The rules of a write. Entries of earlier feature levels must keep their outcome.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::shard) enum Notes {
-    Refused,
-    /// Those of feature level 26.
-    Accepted,
-    /// Also those that level 27 adds.
-    All,
-}
-
-impl Notes {
-    pub(super) fn admit(self, new: &NewEntry) -> bool {
-        let kind = new.content.kind();
-        if note::is_about_run(&new.name) {
-            return self == Self::All && kind == EntryKind::Step;
-        }
-        self != Self::Refused && note::writable_kind(&new.name) == Some(kind)
+/// Whether the entry is a note that a write may add.
+pub(super) fn is_writable_note(new: &NewEntry, notes: Notes) -> bool {
+    let kind = new.content.kind();
+    if note::is_about_run(&new.name) {
+        return notes == Notes::All && kind == EntryKind::Step;
     }
+    notes != Notes::None && note::writable_kind(&new.name) == Some(kind)
 }
 
 /// Validates a note, and returns the size of its value.
@@ -67,6 +58,37 @@ impl Journals {
         let notes = self.with_prefix(task.id, note::RUNNING).map(|entry| &entry.content);
         let current = notes.filter(move |entry| leased.is_some() && entry.settled >= leased);
         current.filter_map(|entry| Some((entry.name.strip_prefix(note::RUNNING)?, entry)))
+    }
+
+    /// Whether the task's handler has begun a step, a child or a wait, as far as the cluster knows.
+    pub(crate) fn has_begun(&self, task: &Task) -> bool {
+        let shows_work = |Entry { content, .. }: &Entry| {
+            content.is_from_handler() || note::shows_step(&content.name)
+        };
+        task.run().failing.is_some() || self.entries(task.id, 0).any(shows_work)
+    }
+
+    /// Adds one of the ledger's own notes, in place of an earlier one with its name.
+    pub(super) fn add_note(&mut self, cx: &mut Ctx<'_>, task: TaskId, name: &str, value: &str) {
+        let mut note = Entry::new(task, name.to_owned(), EntryKind::Step, cx.at.now);
+        note.content.value = Some(Payload::Inline(value.to_owned().into()));
+        note.content.settled = Some(cx.at.now);
+        self.append_entry(note, &mut cx.store.journal_blobs());
+    }
+
+    /// Marks the end of what a worker has written that did not check its replays.
+    pub(in crate::shard) fn note_upgrade(&mut self, cx: &mut Ctx<'_>, task: &Task) {
+        if self.has_begun(task) {
+            self.add_note(cx, task.id, note::UPGRADED, "true");
+        }
+    }
+
+    /// Records that a step without a result has failed, so that a replay which skips it diverges.
+    pub(super) fn note_tried(&mut self, cx: &mut Ctx<'_>, task: &Task, step: &str) {
+        let name = format!("{}{step}", note::TRIED);
+        if task.run().has_safe_defaults() && self.entry(task.id, &name).is_none() {
+            self.add_note(cx, task.id, &name, "true");
+        }
     }
 
     /// Removes what a new entry supersedes. Returns whether the entry is then to be added.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use quorate_types::workflow::{EntryKind, JournalEntry, note};
 use quorate_types::{Digest, Payload, TaskId, Time};
 
-use crate::set_hash::{Canonical, HashWriter, RecordHash, canonical};
+use crate::set_hash::{Canonical, HashWriter, RecordHash};
 use crate::shard::cold::PackRef;
 
 /// The memory of an entry and its index keys, apart from its name, value and error. It decides
@@ -75,6 +75,9 @@ pub(crate) struct Workflow {
     /// Whether the task has ended with a result. Derived.
     #[serde(skip)]
     pub(crate) is_completed: bool,
+    /// Whether the task has ended, and is kept. Derived.
+    #[serde(skip)]
+    pub(crate) is_kept: bool,
 }
 
 impl Workflow {
@@ -90,6 +93,7 @@ impl Workflow {
             graph: None,
             namespace: None,
             is_completed: false,
+            is_kept: false,
         }
     }
 
@@ -134,6 +138,7 @@ impl Entry {
             created,
             settled: None,
             value: None,
+            types: None,
             error: None,
             timed_out: false,
             task: None,
@@ -156,9 +161,9 @@ impl Entry {
     }
 
     pub(crate) fn size(&self) -> JournalSize {
-        let JournalEntry { name, kind, value, error, .. } = &self.content;
-        let content =
-            value.as_ref().map_or(0, inline_bytes) + error.as_ref().map_or(0, String::len);
+        let JournalEntry { name, kind, value, types, error, .. } = &self.content;
+        let texts: usize = types.iter().chain(error).map(String::len).sum();
+        let content = value.as_ref().map_or(0, inline_bytes) + texts;
         let is_written = matches!(kind, EntryKind::Step | EntryKind::Signal);
         let wide = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
         let is_early = self.content.is_early_signal();
@@ -204,7 +209,28 @@ pub(crate) enum Record {
     Wait(Arc<Wait>),
 }
 
-canonical!(JournalEntry { name, kind, seq, created, settled, value, error, timed_out, task, due });
+impl Canonical for JournalEntry {
+    fn write(&self, out: &mut HashWriter) {
+        let Self { name, kind, seq, created, settled, value, types, error, timed_out, task, due } =
+            self;
+        name.write(out);
+        kind.write(out);
+        seq.write(out);
+        created.write(out);
+        settled.write(out);
+        value.write(out);
+        error.write(out);
+        timed_out.write(out);
+        task.write(out);
+        due.write(out);
+        // An absent value adds nothing, so the digest matches that of older feature levels.
+        if let Some(types) = types {
+            "types".write(out);
+            types.write(out);
+        }
+    }
+}
+
 impl Canonical for Wait {
     fn write(&self, out: &mut HashWriter) {
         let Self { task, on, since } = self;
@@ -260,6 +286,7 @@ impl Canonical for Workflow {
             graph,
             namespace: _,
             is_completed: _,
+            is_kept: _,
         } = self;
         task.write(out);
         parent.write(out);

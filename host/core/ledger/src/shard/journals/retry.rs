@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_types::workflow::{ENTRY_CANCEL, ENTRY_INTERRUPTED, EntryKind, note};
-use quorate_types::{RequestError, TaskId};
+use quorate_types::{RequestError, TaskId, TaskState};
 
 use super::records::{Cascade, Entry};
 use super::table::Journals;
@@ -18,11 +18,10 @@ impl Journals {
         task: &Task,
     ) -> Result<(), RequestError> {
         let id = task.id;
-        let parent = self.parent(id).filter(|parent| !parent.detached);
-        let is_completed = |parent: &TaskId| {
-            cx.task(*parent)
-                .map_or_else(|| cx.archive.contains(*parent), |it| it.result().is_some())
-        };
+        // A child's compensation goes on after its parent has ended.
+        let is_compensating = task.finished().is_none() && task.unlimited_cancel().is_some();
+        let parent = self.parent(id).filter(|parent| !parent.detached && !is_compensating);
+        let is_completed = |id: &TaskId| cx.listing().state_of(*id) == Ok(TaskState::Completed);
 
         let reason = if task.spec.deadline().is_some_and(|deadline| deadline <= cx.at.civil) {
             format!("the deadline of task {id} has passed; submit it again with a later one")
@@ -55,7 +54,7 @@ impl Journals {
         if has_ended && task.run().cancel.is_some() {
             self.forget_interruption(cx, task.id);
         }
-        let must_wait = self.start_retry(task.id, &mut cx.store.journal_blobs());
+        let must_wait = self.start_retry(&task, &mut cx.store.journal_blobs());
 
         task.update_run(|run| {
             // The code that the run has failed on is what the retry should get away from.
@@ -71,18 +70,23 @@ impl Journals {
 
     /// Prepares an operator's retry. Returns whether the task must stay suspended until its failed
     /// children and dependencies have been retried.
-    fn start_retry(&mut self, id: TaskId, blobs: &mut JournalBlobs<'_>) -> bool {
+    fn start_retry(&mut self, task: &Task, blobs: &mut JournalBlobs<'_>) -> bool {
+        let id = task.id;
         let Some(workflow) = self.get(id) else { return false };
         if workflow.finished.is_some() {
             self.update(id, |workflow| {
                 workflow.finished = None;
                 workflow.namespace = None;
+                workflow.is_kept = false;
                 workflow.cancel_by = None;
             });
             self.drop_entry(id, ENTRY_CANCEL, blobs);
             self.drop_entry(id, ENTRY_INTERRUPTED, blobs);
         } else if workflow.cancel_by.is_some() {
-            return false;
+            // A pending cascade has yet to pass the cancel on to the children.
+            if task.unlimited_cancel().is_none() || workflow.cascade.is_some() {
+                return false;
+            }
         }
 
         self.update(id, |workflow| workflow.cascade = Some(Cascade::Retry));
@@ -90,12 +94,25 @@ impl Journals {
     }
 
     pub(super) fn retry_failed_entries(&mut self, cx: &mut Ctx<'_>, id: TaskId) {
-        let entries = self.entries(id, 0);
+        // A retry does not undo a cancel that lasts, so it keeps to the compensation's children.
+        let is_compensating = cx.task(id).is_some_and(|task| task.unlimited_cancel().is_some());
+        let interrupted = self.entry(id, ENTRY_INTERRUPTED).map(|mark| mark.content.seq);
+        let is_included = |entry: &&Entry| {
+            !is_compensating || interrupted.is_some() && entry.began_after >= interrupted
+        };
+
+        let entries = self.entries(id, 0).filter(is_included);
         let failed = entries.filter(|entry| entry.content.error.is_some() && !entry.handled);
         let failed: Vec<_> =
             failed.filter_map(|entry| Some((entry.content.task?, entry.clone()))).collect();
 
         for (linked, mut entry) in failed {
+            assert!(
+                cx.archive.state_of(linked).is_none_or(|state| state == TaskState::Completed),
+                "task {id} is in memory, but its failed task {linked} is archived"
+            );
+            self.stop_keeping(cx, linked);
+
             let task = cx.task(linked).cloned();
             let is_over = |task: &Task| task.finished().is_some() && task.result().is_none();
             let Some(task) = task.filter(|it| !is_over(it) || self.check_retry(cx, it).is_ok())

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_types::error::legacy::names_failed_step;
+use quorate_types::error::stored::names_failed_step;
 use quorate_types::workflow::{ENTRY_INTERRUPTED, EntryKind, JournalEntry, note};
-use quorate_types::{Payload, RequestError, TaskId};
+use quorate_types::{RequestError, TaskId};
 
 use super::records::Entry;
 use super::saves::SAVED;
@@ -54,6 +54,11 @@ impl Journals {
         let id = task.id;
         let stored = self.entry(id, name).map(|entry| &entry.content);
         let Some(from) = stored.filter(|entry| entry.is_from_handler()).cloned() else {
+            if self.forget_tries(cx, task, name) {
+                self.add_note(cx, id, note::REWOUND, name);
+                return Ok(());
+            }
+
             // Such a failure was never recorded, so any retry starts there.
             let is_failing = task.run().failing.as_ref().is_some_and(|it| it.step == name);
             let error = task.progress().error.as_deref();
@@ -71,29 +76,47 @@ impl Journals {
         for (name, child) in forgotten {
             self.drop_entry(id, &name, &mut cx.store.journal_blobs());
             self.drop_entry(id, &format!("{}{name}", note::TIMER), &mut cx.store.journal_blobs());
+            self.forget_tries(cx, task, &name);
             if let Some(child) = child {
-                self.cancel_by(cx, child, cx.at.now, "its parent was retried from an earlier step");
+                self.stop_keeping(cx, child);
+                let compensates = task.run().has_safe_defaults();
+                self.cancel(cx, child, compensates, "its parent was retried from an earlier step");
             }
         }
         self.forget_waits_after(cx, id, &from);
+        if task.run().has_safe_defaults() {
+            // Otherwise code that no longer waits for this signal could never continue the run.
+            let named = self.entry(id, name).filter(|entry| is_received_signal(entry)).cloned();
+            named.into_iter().for_each(|signal| self.make_early(cx, signal));
+        }
         cx.streams.rewind(task, from.seq);
         self.forget_event_hashes(cx, task);
         for prefix in [note::RUNNING, note::RETRY, note::DIVERGED] {
             self.drop_notes(id, prefix, &mut cx.store.journal_blobs());
         }
 
-        let mut mark = Entry::new(id, note::REWOUND.to_owned(), EntryKind::Step, cx.at.now);
-        mark.content.value = Some(Payload::Inline(from.name.into()));
-        mark.content.settled = Some(cx.at.now);
-        self.append_entry(mark, &mut cx.store.journal_blobs());
+        self.add_note(cx, id, note::REWOUND, name);
         Ok(())
+    }
+
+    /// Forgets that a step was tried. Returns whether the journal had a note of it.
+    fn forget_tries(&mut self, cx: &mut Ctx<'_>, task: &Task, step: &str) -> bool {
+        if !task.run().has_safe_defaults() {
+            return false;
+        }
+
+        let mut names = vec![format!("{}{step}", note::TRIED), format!("{}{step}", note::RUNNING)];
+        names.retain(|name| self.entry(task.id, name).is_some());
+        names.iter().for_each(|name| self.drop_entry(task.id, name, &mut cx.store.journal_blobs()));
+        !names.is_empty()
     }
 
     /// Forgets what a graceful cancel has left in the journal, when a retry undoes it. The handler
     /// will not ask for the waits of its compensation, which would count as a divergence.
     pub(super) fn forget_interruption(&mut self, cx: &mut Ctx<'_>, id: TaskId) {
-        self.drop_notes(id, note::ABORTED, &mut cx.store.journal_blobs());
-        self.drop_notes(id, note::DOUBT, &mut cx.store.journal_blobs());
+        for prefix in [note::ABORTED, note::DOUBT, note::LAST_WAIT, note::OVERDUE] {
+            self.drop_notes(id, prefix, &mut cx.store.journal_blobs());
+        }
         let Some(mark) = self.entry(id, ENTRY_INTERRUPTED).map(|it| it.content.clone()) else {
             return;
         };
@@ -121,9 +144,11 @@ impl Journals {
     fn forget_waits_after(&mut self, cx: &mut Ctx<'_>, id: TaskId, from: &JournalEntry) {
         let is_later = |entry: &&Entry| is_received_signal(entry) && began_after(entry, from);
         let signals: Vec<Entry> = self.entries(id, 0).filter(is_later).cloned().collect();
-        for mut signal in signals {
-            signal.content.created = signal.content.settled.unwrap_or(signal.content.created);
-            self.store_entry(Arc::new(signal), &mut cx.store.journal_blobs());
-        }
+        signals.into_iter().for_each(|signal| self.make_early(cx, signal));
+    }
+
+    fn make_early(&mut self, cx: &mut Ctx<'_>, mut signal: Entry) {
+        signal.content.created = signal.content.settled.unwrap_or(signal.content.created);
+        self.store_entry(Arc::new(signal), &mut cx.store.journal_blobs());
     }
 }

@@ -3,19 +3,93 @@
 //! The journal has the latest value of each saved key in an entry that reads leave out, and one
 //! marker with the position of the latest save. When the turn fails, those entries and the session
 //! exchange their values. A retry exchanges them back, so it reads the state from before the saves.
+//! Earlier values that are on disk stay there, and their stubs are *displaced* in the meantime.
 
-use quorate_types::session::{StateAppends, StateChanges, check_state_keys};
+use quorate_types::session::{SessionId, StateAppends, StateChanges, check_state_keys};
 use quorate_types::state_list::segment_prefix;
-use quorate_types::workflow::{EntryContent, EntryKind, JournalWrite, NewEntry, note};
+use quorate_types::workflow::{
+    EntryContent, EntryKind, JournalWrite, NewEntry, SaveExtension, note,
+};
 use quorate_types::{Payload, RequestError, TaskId};
 
 use super::records::Entry;
 use super::table::Journals;
+use crate::limits::clip;
 use crate::shard::context::Ctx;
+use crate::shard::sessions::{Replaced, Sessions, StoredChanges, has_saved_list};
 use crate::shard::task::Task;
 
 /// `$saved/KEY`: the key's saved value. Without a value, the key is deleted.
 pub(super) const SAVED: &str = "$saved/";
+
+/// A save's place in the journal, and its number there.
+type Position = (u64, u64);
+
+/// An entry of a write that saves the state.
+pub(super) struct Save<'a> {
+    name: &'a str,
+    changes: &'a StateChanges,
+    appends: &'a StateAppends,
+    extends: Option<&'a SaveExtension>,
+}
+
+impl<'a> Save<'a> {
+    pub(super) fn of(new: &'a NewEntry) -> Option<Self> {
+        let EntryContent::Save(changes, appends) = &new.content else { return None };
+        Some(Self { name: &new.name, changes, appends, extends: new.extends.as_deref() })
+    }
+
+    fn position(&self) -> Option<Position> {
+        note::save_position(self.name)
+    }
+
+    /// A replay passes earlier saves. It may replace the latest one, but a repeated request must not
+    /// extend a list twice.
+    fn is_outdated(&self, latest: Option<Position>) -> bool {
+        if self.extends.is_some() { self.position() <= latest } else { self.position() < latest }
+    }
+
+    /// `follows` is the save before this one, which has left the changes `saved`.
+    fn check_extension(
+        &self,
+        follows: Option<Position>,
+        saved: &StateChanges,
+    ) -> Result<(), RequestError> {
+        let Some(SaveExtension { save, keys }) = self.extends else { return Ok(()) };
+        let invalid = |cause: String| {
+            Err(RequestError::Invalid(format!(
+                "the save `{}` extends {cause}; send all of the turn's items without `extends`",
+                self.name
+            )))
+        };
+
+        if follows.is_none() || note::save_position(save) != follows {
+            return invalid(format!("`{}`, which is not the latest save", clip(save.clone())));
+        }
+        let is_extensible =
+            |key: &&String| self.appends.contains_key(*key) && has_saved_list(saved, key);
+        keys.iter().find(|key| !is_extensible(key)).map_or(Ok(()), |key| {
+            invalid(format!("`{}`, which is no saved list or not in `append`", clip(key.clone())))
+        })
+    }
+
+    fn stored_changes(
+        &self,
+        sessions: &Sessions,
+        session: &SessionId,
+        saved: &StateChanges,
+    ) -> StoredChanges {
+        let is_extended = |key: &String| self.extends.is_some_and(|it| it.keys.contains(key));
+        let (extended, whole): (Vec<_>, Vec<_>) =
+            self.appends.iter().partition(|(key, _items)| is_extended(key));
+
+        let mut new = sessions.stored_changes(session, self.changes, whole);
+        for (key, items) in extended {
+            new.extend(saved, key, items);
+        }
+        new
+    }
+}
 
 impl Journals {
     pub(in crate::shard) fn saves(
@@ -31,11 +105,9 @@ impl Journals {
         self.saves(task).map(|(key, value)| (key.to_owned(), value.cloned())).collect()
     }
 
-    /// Whether a later save is stored, as when a replay passes an earlier one.
-    fn is_outdated(&self, task: TaskId, name: &str) -> bool {
-        let marker = self.with_prefix(task, note::SAVE).next();
-        let latest = marker.and_then(|marker| note::save_position(&marker.content.name));
-        note::save_position(name) < latest
+    fn latest_save(&self, task: TaskId) -> Option<Position> {
+        let marker = self.with_prefix(task, note::SAVE).next()?;
+        note::save_position(&marker.content.name)
     }
 
     /// Checks that the session could take all saves of the turn, with those of this write.
@@ -45,18 +117,28 @@ impl Journals {
         task: &Task,
         write: &JournalWrite,
     ) -> Result<(), RequestError> {
+        let stored = self.latest_save(task.id);
+        let mut previous = stored;
+        let mut is_ordered = true;
         let mut all: Option<StateChanges> = None;
-        for NewEntry { name, content, .. } in &write.entries {
-            let EntryContent::Save(changes, appends) = content else { continue };
+        for save in write.entries.iter().filter_map(Save::of) {
             let Some(session) = task.spec.session() else {
                 return Err(RequestError::Invalid("only a turn of a session has state".to_owned()));
             };
-
-            check_state_keys(changes, appends)?;
-            let new = cx.store.sessions().stored_changes(session, changes, appends);
-            if !new.keys.is_empty() && !self.is_outdated(task.id, name) {
-                new.replace_in(all.get_or_insert_with(|| self.saved_changes(task.id)));
+            check_state_keys(save.changes, save.appends)?;
+            if save.is_outdated(stored) {
+                continue;
             }
+
+            is_ordered &= save.position() > previous || previous == stored;
+            let follows = std::mem::replace(&mut previous, save.position()).filter(|_| is_ordered);
+            if save.changes.is_empty() && save.appends.is_empty() {
+                continue;
+            }
+
+            let all = all.get_or_insert_with(|| self.saved_changes(task.id));
+            save.check_extension(follows, all)?;
+            save.stored_changes(cx.store.sessions(), session, all).replace_in(all);
         }
         let Some((session, all)) = task.spec.session().zip(all) else { return Ok(()) };
 
@@ -67,21 +149,15 @@ impl Journals {
     }
 
     /// Stores a checked save, unless it is outdated.
-    pub(super) fn save(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        task: &Task,
-        name: String,
-        changes: &StateChanges,
-        appends: &StateAppends,
-    ) {
-        changes.values().flatten().chain(appends.values()).for_each(|value| cx.note_state(value));
+    pub(super) fn save(&mut self, cx: &mut Ctx<'_>, task: &Task, save: &Save<'_>) {
+        let values = save.changes.values().flatten().chain(save.appends.values());
+        values.for_each(|value| cx.note_state(value));
         let Some(session) = task.spec.session() else { return };
-        if self.is_outdated(task.id, &name) {
+        if save.is_outdated(self.latest_save(task.id)) {
             return;
         }
 
-        let new = cx.store.sessions().stored_changes(session, changes, appends);
+        let new = save.stored_changes(cx.store.sessions(), session, &self.saved_changes(task.id));
         for key in &new.keys {
             let blobs = &mut cx.store.journal_blobs();
             self.drop_entry(task.id, &format!("{SAVED}{key}"), blobs);
@@ -90,7 +166,7 @@ impl Journals {
         self.store_saves(cx, task.id, new.values);
 
         self.drop_notes(task.id, note::SAVE, &mut cx.store.journal_blobs());
-        self.append_note(cx, task.id, name, Some(Payload::default()));
+        self.append_note(cx, task.id, save.name.to_owned(), Some(Payload::default()));
     }
 
     fn store_saves(&mut self, cx: &mut Ctx<'_>, task: TaskId, saves: StateChanges) {
@@ -114,6 +190,12 @@ impl Journals {
 
     /// Hands the saves of a turn that has just ended to its session.
     pub(in crate::shard) fn end_saves(&mut self, cx: &mut Ctx<'_>, task: &Task) {
+        let Some(session) = task.spec.session() else { return };
+        // No earlier turn can be retried once this one has run.
+        if task.progress().attempts > 0 {
+            cx.store.sessions_mut().drop_displaced(session, cx.kv);
+        }
+
         // A completion has committed them with its own changes.
         let is_completed = task.result().is_some();
         if !is_completed && !cx.faults.injected().saves_dropped {
@@ -123,6 +205,9 @@ impl Journals {
         // Only a retry needs the earlier values.
         if is_completed || task.is_stopped() {
             self.drop_notes(task.id, SAVED, &mut cx.store.journal_blobs());
+        }
+        if task.is_stopped() && task.progress().attempts > 0 {
+            cx.store.sessions_mut().drop_displaced(session, cx.kv);
         }
     }
 
@@ -136,7 +221,7 @@ impl Journals {
 
         let stored = |key: &String| (key.clone(), cx.store.sessions().value(session, key).cloned());
         let before = saves.keys().map(stored).collect();
-        cx.store.change_state(session, saves, cx.kv);
+        cx.store.change_state(session, saves, Replaced::Exchanged, cx.kv);
         self.store_saves(cx, task.id, before);
     }
 }

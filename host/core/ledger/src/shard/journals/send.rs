@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_types::session::SessionId;
 use quorate_types::workflow::{EntryContent, EntryKind, JournalWrite};
-use quorate_types::{GroupId, RequestError, Submission, TaskDefinition, Token};
+use quorate_types::{GroupId, RequestError, Submission, TaskSpec, Token};
 
 use super::table::Journals;
 use crate::limits::{check_task_or_turn, check_timer};
@@ -13,7 +13,7 @@ use crate::shard::task::Task;
 
 /// The turn as its sender's shard completes it.
 fn addressed(sender: &Task, mut turn: Submission) -> Submission {
-    let TaskDefinition { namespace, trace, .. } = &mut turn.spec;
+    let TaskSpec { namespace, trace, .. } = &mut turn.spec;
     namespace.clone_from(&sender.spec.namespace);
     *trace = sender.spec.trace;
     turn
@@ -34,7 +34,7 @@ pub(super) fn check_send(
     turn: &Submission,
 ) -> Result<(), RequestError> {
     let turn = addressed(sender, turn.clone());
-    check_task_or_turn(&turn.spec)?;
+    check_task_or_turn(&turn.spec, cx.streams.keeps_events())?;
     check_timer("delay_ms", turn.delay_ms)?;
 
     let reason = if turn.spec.session.is_none() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_types::run::CHILD_PERMANENT;
 use quorate_types::workflow::{self, EntryKind, JournalEntry};
-use quorate_types::{Payload, TaskDefinition, TaskId, TaskState, Time};
+use quorate_types::{Payload, TaskId, TaskSpec, TaskState, Time};
 
 use super::records::{Entry, Record, Wait};
 use super::table::Journals;
@@ -45,6 +45,7 @@ impl Journals {
                 let derived = Arc::make_mut(&mut workflow);
                 derived.namespace = ended.map(|task| task.spec.namespace.as_str().into());
                 derived.is_completed = ended.is_some_and(|task| task.result().is_some());
+                derived.is_kept = ended.is_some_and(|task| task.is_kept());
                 self.insert_workflow(workflow);
             }
             Record::Entry(entry) => self.store_entry(entry, &mut JournalBlobs { blobs, tasks }),
@@ -156,7 +157,7 @@ impl Journals {
         }
 
         if let Some(input) = self.piped_input(&task) {
-            task.respecify(TaskDefinition { input, ..task.spec.expand() }, cx.specs);
+            task.respecify(TaskSpec { input, ..task.spec.expand() }, cx.specs);
         }
         task.progress_mut().stage = Phase::Queued;
         task.recovery_mut().retried = Some(cx.at.now);

@@ -5,7 +5,7 @@ use quorate_types::workflow::{EntryKind, Signal};
 
 use super::records::{Entry, JournalSize, inline_bytes};
 use super::table::Journals;
-use super::write::{check_entry_name, check_journal_limits, other_kind};
+use super::write_checks::{check_entry_name, check_journal_limits, other_kind};
 use crate::limits::check_payload;
 use crate::outcome::{Outcome, StepResult};
 use crate::shard::context::Ctx;

@@ -13,7 +13,7 @@ use crate::outcome::{Outcome, StepResult};
 use crate::shard::archive::Terms;
 use crate::shard::context::Ctx;
 use crate::shard::sessions::Place;
-use crate::shard::task::{Phase, RunState, Task};
+use crate::shard::task::{Phase, RunState, Task, Unlimited};
 
 impl Journals {
     /// Brings sleeps, timeouts, the next attempts of tasks and the delayed `turns` closer. It stops at
@@ -32,7 +32,8 @@ impl Journals {
             cx.tasks().unfinished(entry.owner).is_some_and(|task| task.spec.namespace == namespace)
         };
         let timers: Vec<Entry> = self.timers().filter(is_open_here).cloned().collect();
-        let retrying = cx.listing().ids(namespace, Some(TaskState::Retrying), Terms::NONE, None);
+        let retrying =
+            cx.listing().ids(namespace, |it| it == TaskState::Retrying, Terms::NONE, None);
         let next_attempt = |task: &Arc<Task>| match task.progress().stage {
             Phase::Retrying { at } if at > cx.at.now => Some((at, task.id)),
             Phase::Retrying { .. }
@@ -62,6 +63,15 @@ impl Journals {
                     run.outage.iter_mut().for_each(|it| it.pause_at = earlier(it.pause_at));
                 };
                 cx.amend(id, |task| task.update_run(hasten));
+            }
+        }
+        let is_here = |task: &&Arc<Task>| task.spec.namespace == namespace;
+        let cancelling = self.cancelling().filter_map(|id| cx.task(id)).filter(is_here);
+        for id in cancelling.map(|task| task.id).collect::<Vec<_>>() {
+            if let Some(Unlimited::OverdueAt(at)) = cx.task(id).and_then(|it| it.unlimited_cancel())
+            {
+                let hastened = Some(Unlimited::OverdueAt(earlier(at)));
+                cx.amend(id, |task| task.set_unlimited_cancel(hastened));
             }
         }
 

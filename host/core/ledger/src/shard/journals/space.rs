@@ -8,6 +8,8 @@
 //! | 2 | Children |
 //! | 3 | Other entries |
 //! | 4 | The same from an agent that is leaving |
+//!
+//! Journals shrink only when their tasks end, so the leader exempts one run at a time.
 
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::workflow::{EntryContent, JournalWrite, NewEntry};
@@ -15,22 +17,13 @@ use quorate_types::{Payload, RequestError};
 
 use super::large_values::{large_step_value, large_values_refusal};
 use super::table::Journals;
+use crate::command::{Space, WriteRules};
 use crate::shard::context::Ctx;
 use crate::shard::tasks::Tasks;
 
 /// The most by which the results that cannot wait may exceed a cap on blobs. It has space for many of
 /// the largest results, and stops a worker that only pretends to drain.
 const CAP_MARGIN_BYTES: u64 = 1 << 30;
-
-/// The rules that apply to a write.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::shard) enum Space {
-    /// Those below feature level 27, under which large values stay inline.
-    Legacy,
-    Usual,
-    /// The writer is about to exit, and a step whose result is refused would run again.
-    Leaving,
-}
 
 pub(super) fn payload_of(entry: &NewEntry) -> Option<&Payload> {
     match &entry.content {
@@ -77,15 +70,21 @@ impl Journals {
         Ok(())
     }
 
-    /// Checks the capacity for entries other than children and signals. Journals shrink only when
-    /// their tasks end, which may take an operator, so the error is `Full` and not `Busy`.
-    pub(super) fn check_journal_capacity(
+    /// Checks the capacity for a write with this many children. Without any, the error is `Full` and
+    /// not `Busy`, because the space may take long to return.
+    pub(super) fn check_memory(
         &self,
         tasks: &Tasks,
-        space: Space,
+        children: u64,
+        rules: WriteRules,
     ) -> Result<(), RequestError> {
-        let multiple = if space == Space::Leaving { 4 } else { 3 };
-        if self.open_bytes() < tasks.limits().open_bytes_max.saturating_mul(multiple) {
+        let used = if rules.exceeds_memory { 0 } else { self.open_bytes() };
+        if children > 0 {
+            return tasks.check_workflow_capacity(children, used);
+        }
+
+        let multiple = if rules.space == Space::Leaving { 4 } else { 3 };
+        if used < tasks.limits().open_bytes_max.saturating_mul(multiple) {
             return Ok(());
         }
         Err(RequestError::Full {

@@ -37,6 +37,8 @@ pub(crate) struct Journals {
     cascades: OrdSet<TaskId>,
     /// Finished tasks that have a journal, by the time of their end, and weighed by its size.
     finished: Shares,
+    /// The same for kept tasks, which are not in `finished`.
+    kept: Shares,
     open_bytes: u64,
     cold: ColdIndex,
 }
@@ -140,6 +142,11 @@ impl Journals {
         self.entries.get(key).map(Arc::as_ref)
     }
 
+    /// The unfinished tasks that are being cancelled.
+    pub(super) fn cancelling(&self) -> impl Iterator<Item = TaskId> {
+        self.graces.iter().map(|(_end, task)| *task)
+    }
+
     pub(super) fn ended_grace(&self, now: Time) -> Option<TaskId> {
         self.graces.get_min().filter(|(end, _task)| *end <= now).map(|(_end, task)| *task)
     }
@@ -167,13 +174,27 @@ impl Journals {
         &self.finished
     }
 
-    /// Whether a completed task must stay in memory: its journal may still get the outcome of
-    /// another task, or another journal its result, or some of its values are still on disk.
+    pub(crate) const fn kept(&self) -> &Shares {
+        &self.kept
+    }
+
+    /// The tasks whose retry would continue with this one.
+    pub(crate) fn retried_by(&self, task: TaskId) -> impl Iterator<Item = TaskId> {
+        let later = self.retriable.range((task, (TaskId(0), Arc::<str>::from("")))..);
+        later.take_while(move |(linked, _key)| *linked == task).map(|(_linked, key)| key.0)
+    }
+
+    /// The failed children and dependencies with which a retry of this task would continue.
+    pub(super) fn retried_with(&self, task: TaskId) -> impl Iterator<Item = TaskId> {
+        let failed = self.entries(task, 0).filter(|it| it.content.error.is_some() && !it.handled);
+        failed.filter_map(|entry| entry.content.task)
+    }
+
+    /// Whether a finished task must stay in memory: its journal may still get the outcome of
+    /// another task, or some of its values are still on disk.
     pub(crate) fn pins_in_memory(&self, task: TaskId) -> bool {
         let awaits_task = |entry: &Entry| entry.is_pending() && entry.content.task.is_some();
-        let next = self.retriable.get_next(&(task, (TaskId(0), Arc::from(""))));
-        next.is_some_and(|(linked, _key)| *linked == task)
-            || self.cold.completed().contains(&task)
+        self.size(task).cold > 0
             || self
                 .get(task)
                 .is_some_and(|it| it.cascade.is_some() || self.entries(task, 0).any(awaits_task))
@@ -248,7 +269,7 @@ impl Journals {
         toggle(&mut self.cascades, cascade.map(|_cascade| task), present);
         let key = finished.filter(|_end| seq > 0).map(|end| (end, task));
         let size = self.size(task);
-        self.count_bytes(workflow.namespace.as_deref(), key, size.bytes, present);
+        self.count_bytes(Some(&workflow), key, size.bytes, present);
         if present && (size.cold > 0 || size.movable_bytes > 0) {
             self.cold.update(task, size, Some(&workflow));
         }
@@ -294,14 +315,14 @@ impl Journals {
         } else {
             self.sizes.insert(entry.owner, all);
         }
-        let ended_in = self.get(entry.owner).and_then(|it| it.namespace.clone());
-        self.count_bytes(ended_in.as_deref(), None, one.bytes, present);
+        let workflow = self.workflows.get(&entry.owner).cloned();
+        self.count_bytes(workflow.as_deref(), None, one.bytes, present);
 
         if let Some(cold) = &entry.cold {
             self.cold.packs.count(cold.place, present);
         }
         if one.cold > 0 || one.movable_bytes > 0 {
-            self.cold.update(entry.owner, all, self.workflows.get(&entry.owner).map(Arc::as_ref));
+            self.cold.update(entry.owner, all, workflow.as_deref());
         }
         self.hash(&Record::Entry(entry), present);
     }
@@ -320,13 +341,15 @@ impl Journals {
 
     fn count_bytes(
         &mut self,
-        ended_in: Option<&str>,
+        workflow: Option<&Workflow>,
         key: Option<(Time, TaskId)>,
         bytes: u64,
         present: bool,
     ) {
-        match ended_in {
+        let is_kept = workflow.is_some_and(|it| it.is_kept);
+        match workflow.and_then(|it| it.namespace.as_deref()) {
             Some(_) if key.is_none() && bytes == 0 => {}
+            Some(namespace) if is_kept => self.kept.count(namespace, key, bytes, present),
             Some(namespace) => self.finished.count(namespace, key, bytes, present),
             None if present => self.open_bytes += bytes,
             None => self.open_bytes -= bytes,

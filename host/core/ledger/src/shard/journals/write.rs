@@ -1,91 +1,25 @@
-//! A lease holder's writes to its journal. Each is checked whole before it changes anything.
+//! A lease holder's writes to its journal.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_types::error::check_size;
-use quorate_types::task_event::check_events;
 use quorate_types::workflow::{
-    DEPTH_MAX, ENTRY_CANCEL, ENTRY_INTERRUPTED, ENTRY_NAME_BYTES_MAX, EntryContent, EntryKind,
-    JOURNAL_BYTES_MAX, JOURNAL_ENTRIES_MAX, JournalPage, JournalWrite, JournalWritten, NewEntry,
-    WAIT_NAMES_MAX, WRITE_ENTRIES_MAX, Wait, note,
+    ENTRY_CANCEL, ENTRY_INTERRUPTED, EntryContent, JournalPage, JournalWrite, JournalWritten,
+    NewEntry, note,
 };
-use quorate_types::{Payload, RequestError, Submission, TaskId, Time};
+use quorate_types::{Payload, Submission, TaskId, Time};
 
-use super::notes::{Notes, check_note};
-use super::records::{Entry, JournalSize, Parent, inline_bytes};
-use super::send::{check_send, send};
-use super::space::{Space, payload_of};
+use super::compensation::pause_overdue;
+use super::notes::is_writable_note;
+use super::records::{Entry, Parent};
+use super::saves::Save;
+use super::send::send;
+use super::space::payload_of;
 use super::table::Journals;
-use crate::limits::{check_payload, check_task, check_timer, clip};
+use crate::command::WriteRules;
+use crate::limits::clip;
 use crate::outcome::{Outcome, StepResult};
 use crate::shard::context::Ctx;
 use crate::shard::task::{Phase, SUSPENDED, Task, TaskLease};
-
-fn invalid<T>(reason: String) -> Result<T, RequestError> {
-    Err(RequestError::Invalid(reason))
-}
-
-pub(super) fn check_entry_name(name: &str) -> Result<(), RequestError> {
-    check_size("a name", name.len(), ENTRY_NAME_BYTES_MAX)?;
-    if name.is_empty() {
-        return invalid("a name must not be empty".to_owned());
-    }
-    if name.starts_with('$') {
-        return invalid(format!("the name `{name}` starts with `$`, which is reserved"));
-    }
-    Ok(())
-}
-
-/// Validates an entry, and returns the bytes that count against [`JOURNAL_BYTES_MAX`].
-fn check_entry(new: &NewEntry) -> Result<usize, RequestError> {
-    let NewEntry { name, content, cause, began_after: _ } = new;
-    if name != ENTRY_INTERRUPTED || content.kind() != EntryKind::Step {
-        check_entry_name(name)?;
-    }
-    match content {
-        EntryContent::Step { result: Ok(value), .. } => {
-            check_payload(&format!("the value of `{name}`"), value)?;
-            return Ok(inline_bytes(value));
-        }
-        EntryContent::Step { result: Err(error), .. } => {
-            let cause = cause.as_ref().map_or(0, String::len);
-            check_size("the field `cause`", cause, note::VALUE_BYTES_MAX)?;
-            return Ok(clip(error.clone()).len() + cause);
-        }
-        EntryContent::Child { submission, .. } => {
-            check_task(&submission.spec)?;
-            if submission.spec.idempotency_key.is_some() {
-                return invalid(format!(
-                    "the child `{name}` has an idempotency key; remove it, because its name \
-                     already identifies it"
-                ));
-            }
-        }
-        EntryContent::Signal { timeout_ms } => check_timer("timeout_ms", timeout_ms.unwrap_or(0))?,
-        EntryContent::Sleep { sleep_ms } => check_timer("sleep_ms", *sleep_ms)?,
-        EntryContent::Send(_) => {}
-        EntryContent::Save(..) => {
-            return invalid(format!(
-                "the entry `{name}` has `state`, so it must be `$save/PLACE/N`"
-            ));
-        }
-    }
-    Ok(0)
-}
-
-/// Two workflows with ordered keys would deadlock if each waited for a child with the other's key.
-fn check_child_key(parent: &Task, new: &NewEntry) -> Result<(), RequestError> {
-    let EntryContent::Child { submission, .. } = &new.content else { return Ok(()) };
-    match parent.spec.fairness_key().zip(submission.spec.fairness_key.as_deref()) {
-        Some((key, other)) if key != other => invalid(format!(
-            "the child `{}` must have its parent's fairness key `{key}`, not `{other}`; remove it, \
-             or submit an independent task",
-            new.name
-        )),
-        Some(_) | None => Ok(()),
-    }
-}
 
 /// The inline value of a note.
 fn text_of(new: &NewEntry) -> String {
@@ -93,24 +27,18 @@ fn text_of(new: &NewEntry) -> String {
     clip(String::from_utf8_lossy(bytes).into_owned())
 }
 
-pub(super) fn other_kind(entry: &Entry, wanted: EntryKind) -> RequestError {
-    let (task, name, kind) = (entry.owner, &entry.content.name, entry.content.kind);
-    RequestError::Conflict(format!(
-        "`{name}` is a {kind} in the journal of task {task}, not a {wanted}; use another name"
-    ))
-}
-
 impl Journals {
     pub(in crate::shard) fn write(
         &mut self,
         cx: &mut Ctx<'_>,
         write: JournalWrite,
-        notes: Notes,
-        space: Space,
+        rules: WriteRules,
     ) -> StepResult {
         let JournalWrite { task: id, after, .. } = write;
         let task = cx.find(id)?;
-        let is_stored = |new: &NewEntry| notes.admit(new) || self.entry(id, &new.name).is_some();
+        let is_stored = |new: &NewEntry| {
+            is_writable_note(new, rules.notes) || self.entry(id, &new.name).is_some()
+        };
         let is_repeat = write.suspend.is_some()
             && task.was_suspended(write.token)
             && write.entries.iter().all(is_stored);
@@ -120,129 +48,23 @@ impl Journals {
         } else {
             let unfenced = task.lease().filter(|_lease| cx.faults.injected().journal_unfenced);
             let lease = unfenced.map_or_else(|| cx.check_token(&task, write.token), Ok)?;
-            self.check_write(cx, &task, &write, notes, space)?;
-            self.apply_write(cx, &task, lease, write, notes)
+            self.check_write(cx, &task, &write, rules)?;
+
+            let first_new = cx.tasks().next_id();
+            let suspends = self.apply_write(cx, &task, lease, write, rules);
+            if rules.records_ancestors {
+                self.record_ancestors(id, first_new);
+            }
+            suspends
         };
 
         let JournalPage { entries, more } = self.page(id, after, cx.clock);
         Ok(Outcome::JournalWritten(JournalWritten { suspended, entries, more }))
     }
 
-    fn check_write(
-        &self,
-        cx: &Ctx<'_>,
-        task: &Task,
-        write: &JournalWrite,
-        notes: Notes,
-        space: Space,
-    ) -> Result<(), RequestError> {
-        let id = task.id;
-        if task.spec.liars_max > 0 {
-            // One node's entries would decide the results of all the others.
-            return invalid(format!("task {id} compares results, so it cannot have a journal"));
-        }
-        if write.entries.len() > WRITE_ENTRIES_MAX {
-            let count = write.entries.len();
-            return invalid(format!(
-                "{count} entries in one write; the limit is {WRITE_ENTRIES_MAX}"
-            ));
-        }
-        check_events(&write.events)?;
-
-        let mut names = BTreeSet::new();
-        let mut added = 0;
-        let mut added_notes = 0;
-        let mut children = 0;
-        let mut bytes = 0;
-        for new in &write.entries {
-            let is_note = notes.admit(new);
-            let size = if is_note { check_note(new)? } else { check_entry(new)? };
-            let kind = new.content.kind();
-            check_child_key(task, new)?;
-            if !names.insert(new.name.as_str()) {
-                return invalid(format!("the name `{}` is used twice in one write", new.name));
-            }
-
-            let gives_way = |stored: &&Entry| {
-                let stored = &stored.content;
-                notes != Notes::Refused && stored.kind != kind && stored.is_early_signal()
-            };
-            match self.entry(id, &new.name).filter(|stored| !gives_way(stored)) {
-                Some(stored) if stored.content.kind != kind => {
-                    return Err(other_kind(stored, kind));
-                }
-                Some(_) => {}
-                None if is_note => {
-                    added_notes += 1;
-                    bytes += size;
-                }
-                None => {
-                    if let EntryContent::Send(turn) = &new.content {
-                        check_send(cx, task, &new.name, turn)?;
-                    }
-                    added += u32::from(new.name != ENTRY_INTERRUPTED);
-                    children += u64::from(kind == EntryKind::Child);
-                    bytes += size;
-                }
-            }
-        }
-
-        if children > 0 && self.depth(id) >= DEPTH_MAX {
-            return invalid(format!(
-                "task {id} has {DEPTH_MAX} ancestors, which is the limit, so it cannot have children"
-            ));
-        }
-        let awaited = write.suspend.iter().flat_map(|wait| &wait.on);
-        let is_unknown =
-            |name: &&String| !names.contains(name.as_str()) && self.entry(id, name).is_none();
-        if let Some(name) = awaited.chain(&write.handled).find(is_unknown) {
-            let name = clip(name.clone());
-            return invalid(format!(
-                "the journal of task {id} has no entry `{name}`; add it first"
-            ));
-        }
-        write.suspend.as_ref().map_or(Ok(()), check_wait)?;
-        self.check_values(cx, &task.spec.namespace, write, space)?;
-        self.check_saves(cx, task, write)?;
-        if notes == Notes::All {
-            self.check_receivers(cx, task, write)?;
-        }
-
-        if added + added_notes == 0 {
-            return Ok(());
-        }
-
-        let mut size = self.size(id);
-        if notes != Notes::Refused {
-            // Each has a limit of its own, so that no outside sender can use up the handler's.
-            check_journal_limits(
-                id,
-                JournalSize { entries: size.notes, ..JournalSize::default() },
-                added_notes,
-                0,
-            )?;
-            size.entries -= size.early_signals + size.notes;
-            size.written_bytes -= size.early_bytes;
-        }
-        check_journal_limits(id, size, added, bytes)?;
-        if children > 0 {
-            cx.tasks().check_workflow_capacity(children, self.open_bytes())
-        } else {
-            self.check_journal_capacity(cx.tasks(), space)
-        }
-    }
-
-    /// Like [`Self::write`], and records the writer's ancestors in each new child.
-    pub(in crate::shard) fn write_with_ancestors(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        write: JournalWrite,
-        space: Space,
-    ) -> StepResult {
-        let writer = write.task;
-        let first_new = cx.tasks().next_id();
-        let outcome = self.write(cx, write, Notes::All, space)?;
-        let Some(above) = self.parent(writer) else { return Ok(outcome) };
+    /// Records the writer's ancestors in its children from `first_new` on.
+    fn record_ancestors(&mut self, writer: TaskId, first_new: TaskId) {
+        let Some(above) = self.parent(writer) else { return };
 
         let ancestors = [&[above.task], above.ancestors.as_slice()].concat();
         let children: Vec<TaskId> = self.children_from(writer, first_new).collect();
@@ -253,10 +75,9 @@ impl Journals {
                 }
             });
         }
-        Ok(outcome)
     }
 
-    fn depth(&self, id: TaskId) -> u32 {
+    pub(super) fn depth(&self, id: TaskId) -> u32 {
         self.parent(id).map_or(0, |parent| parent.depth)
     }
 
@@ -267,7 +88,7 @@ impl Journals {
         task: &Task,
         lease: &TaskLease,
         write: JournalWrite,
-        notes: Notes,
+        rules: WriteRules,
     ) -> bool {
         let JournalWrite { task: id, token: _, after, entries, handled, suspend, events } = write;
         cx.store_events(task, &events, self.seq(id));
@@ -275,17 +96,25 @@ impl Journals {
         let cancel = self.entry(id, ENTRY_CANCEL);
         let is_informed = cancel.is_none_or(|cancel| cancel.content.seq <= after);
 
+        let is_work = |new: &NewEntry| !note::is_note(&new.name);
+        let goes_on = self.ignores_overdue(task, after) && entries.iter().any(is_work);
+
         let mut updated = task.clone();
+        if entries.iter().any(|new| is_work(new) || note::shows_step(&new.name)) {
+            self.on_begun(cx, &mut updated);
+        }
+
         let mut has_progressed = false;
         for mut new in entries {
-            if let EntryContent::Save(changes, appends) = &new.content {
-                self.save(cx, task, new.name, changes, appends);
+            if let Some(save) = Save::of(&new) {
+                self.save(cx, task, &save);
                 continue;
             }
             if let Some((tries, step)) = note::failed_step(&new.name) {
                 // The note may have been overtaken by the step's result.
                 if self.entry(id, step).is_none() {
                     updated.note_failing(step, tries, text_of(&new));
+                    self.note_tried(cx, task, step);
                 }
                 let running = format!("{}{step}", note::RUNNING);
                 self.drop_entry(id, &running, &mut cx.store.journal_blobs());
@@ -300,21 +129,20 @@ impl Journals {
                 | EntryContent::Send(_)
                 | EntryContent::Save(..) => false,
             };
-            let is_new = match notes {
-                Notes::Refused => self.entry(id, &new.name).is_none(),
-                Notes::Accepted | Notes::All => {
-                    self.make_way(id, &new, &mut cx.store.journal_blobs())
-                }
+            let is_new = if rules.makes_way {
+                self.make_way(id, &new, &mut cx.store.journal_blobs())
+            } else {
+                self.entry(id, &new.name).is_none()
             };
             if !(is_new || is_repeated) {
                 continue;
             }
 
-            let is_note = notes.admit(&new);
+            let is_note = is_writable_note(&new, rules.notes);
             let is_step = matches!(new.content, EntryContent::Step { .. });
             has_progressed |=
                 !is_note && matches!(new.content, EntryContent::Step { result: Ok(_), .. });
-            if notes != Notes::Refused && (is_note || !is_step) {
+            if rules.records_order && (is_note || !is_step) {
                 new.began_after = Some(self.seq(id));
             }
 
@@ -326,7 +154,7 @@ impl Journals {
             let child = self.add_entry(cx, task, new);
             // The writer did not know of the cancel, so this child is no part of a compensation.
             if let Some(child) =
-                child.filter(|_| notes != Notes::Refused && is_attached && !is_informed)
+                child.filter(|_| rules.cancels_late_children && is_attached && !is_informed)
             {
                 self.cancel_by(cx, child, cx.at.now, "its parent was cancelled");
             }
@@ -340,14 +168,23 @@ impl Journals {
             }
         }
 
+        if goes_on {
+            pause_overdue(cx, updated, lease);
+            return true;
+        }
+        self.track_overdue(cx, &mut updated);
+
         // The writer must learn of a graceful cancel, which has already woken the task once.
         let suspend = suspend.filter(|_wait| is_informed);
         let mut awaited = suspend.iter().flat_map(|wait| &wait.on);
         let is_backoff = awaited.any(|name| name.starts_with(note::RETRY));
-        let since = (notes == Notes::All).then_some(cx.at.now);
+        let since = rules.records_wait_start.then_some(cx.at.now);
         let suspends = suspend.is_some_and(|wait| self.suspend(id, wait, since));
         if suspends {
             self.drop_notes(id, note::RUNNING, &mut cx.store.journal_blobs());
+        }
+        if suspends && is_backoff {
+            self.reset_overdue(cx, &mut updated);
         }
 
         // A step that keeps failing must use up the task's attempts in the end.
@@ -359,6 +196,16 @@ impl Journals {
             cx.store.replace(updated);
         }
         suspends
+    }
+
+    /// Treats a task as a workflow, because its handler has begun a step, a child or a wait.
+    fn on_begun(&mut self, cx: &Ctx<'_>, task: &mut Task) {
+        if task.run().pauses_once_begun && !task.run().pauses {
+            task.update_run(|run| run.pauses = true);
+        }
+        if !cx.faults.injected().compensation_skipped {
+            self.confirm_cancel(task);
+        }
     }
 
     /// Updates a run whose handler adds the entry `name` to its journal.
@@ -395,7 +242,10 @@ impl Journals {
                 stored.created = started.max(task.created);
                 stored.settled = Some(now);
                 match result {
-                    Ok(value) => stored.value = Some(value),
+                    Ok(value) => {
+                        stored.value = Some(value);
+                        stored.types = new.types.filter(|_types| !note::is_note(&stored.name));
+                    }
                     Err(error) => {
                         stored.error = Some(clip(error));
                         stored.value = new.cause.map(|cause| Payload::Inline(cause.into()));
@@ -450,39 +300,5 @@ impl Journals {
         let child = cx.create(submission, None, inherit);
         self.update(child, |workflow| workflow.parent = Some(parent));
         child
-    }
-}
-
-pub(super) fn check_journal_limits(
-    id: TaskId,
-    size: JournalSize,
-    added: u32,
-    bytes: usize,
-) -> Result<(), RequestError> {
-    if added > 0 && size.entries + added > JOURNAL_ENTRIES_MAX {
-        return invalid(format!(
-            "the journal of task {id} would exceed {JOURNAL_ENTRIES_MAX} entries; move part of \
-             the work into child tasks"
-        ));
-    }
-    if size.written_bytes + u64::try_from(bytes).unwrap_or(0) > JOURNAL_BYTES_MAX {
-        return invalid(format!(
-            "the journal of task {id} would exceed {JOURNAL_BYTES_MAX} bytes of inline values; \
-             store them as blobs, or move part of the work into child tasks"
-        ));
-    }
-    Ok(())
-}
-
-fn check_wait(Wait { on, need }: &Wait) -> Result<(), RequestError> {
-    let count = on.iter().collect::<BTreeSet<_>>().len();
-    if !(1..=WAIT_NAMES_MAX).contains(&count) {
-        return invalid(format!("a wait has {count} names; it must have 1 to {WAIT_NAMES_MAX}"));
-    }
-    match need.map(|need| usize::try_from(need).unwrap_or(usize::MAX)) {
-        Some(need) if !(1..=count).contains(&need) => {
-            invalid(format!("`need` is {need}; it must be from 1 to the {count} names of the wait"))
-        }
-        Some(_) | None => Ok(()),
     }
 }

@@ -1,5 +1,5 @@
 //! Chooses the tasks to archive, and writes their packs. This is the leader's policy, and not a
-//! replicated rule. It scans all completed tasks in memory, so it runs off the event loop.
+//! replicated rule. It scans all completed and kept tasks in memory, so it runs off the event loop.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,13 +8,14 @@ use bytes::Bytes;
 
 use quorate_types::{Digest, Faults, TaskId, TaskState, Time, cbor};
 
-use super::{checksum, file};
+use super::{checksum, families, file};
 use crate::caps::Caps;
 use crate::command::ShardCommand;
 use crate::limits::SWEEP_MAX;
 use crate::shard::archive::PackFilter;
 use crate::shard::blobs::blob_of;
 use crate::shard::journals::Journals;
+use crate::shard::sessions::Sessions;
 use crate::shard::task::{RECORD_BYTES, Task};
 use crate::shard::tasks::Tasks;
 
@@ -37,7 +38,7 @@ pub struct PackDraft {
 impl PackDraft {
     /// The command to propose once the content is durable under this digest.
     pub fn into_command(self, digest: Digest) -> ShardCommand {
-        ShardCommand::ArchiveWithFilter(digest, self.tasks, self.filter.0)
+        ShardCommand::Archive(digest, self.tasks, self.filter.0)
     }
 }
 
@@ -63,8 +64,8 @@ impl Candidate<'_> {
     }
 }
 
-fn memory(tasks: &[Candidate<'_>]) -> u64 {
-    tasks.iter().map(|it| it.bytes).sum()
+fn memory(tasks: &[&Task], journals: &Journals) -> u64 {
+    tasks.iter().map(|task| task.memory() + journals.size(task.id).bytes).sum()
 }
 
 /// Divides tasks of one namespace into packs.
@@ -94,7 +95,8 @@ fn cut(mut tasks: Vec<Candidate<'_>>) -> Vec<Vec<Candidate<'_>>> {
 
 fn candidate<'a>(task: &'a Task, journals: &Journals) -> Option<Candidate<'a>> {
     let bytes = task.archivable_bytes()? + journals.size(task.id).bytes;
-    let may_leave = bytes <= TASK_BYTES_MAX && !journals.pins_in_memory(task.id);
+    let is_awaited = journals.retried_by(task.id).next().is_some();
+    let may_leave = bytes <= TASK_BYTES_MAX && !is_awaited && !journals.pins_in_memory(task.id);
     may_leave.then_some(Candidate { task, expires: task.expires()?, bytes })
 }
 
@@ -108,17 +110,60 @@ fn has_capped_blob(task: &Task, journals: &Journals, caps: &Caps) -> bool {
     values.chain([&task.spec.input]).chain(task.result()).any(|it| blob_of(it).is_some())
 }
 
-fn draft(pack: &[Candidate<'_>], journals: &Journals, faults: &Faults) -> PackDraft {
+/// Divides the kept tasks that may leave memory into packs, each of one namespace and whole families.
+fn cut_kept<'a>(
+    tasks: &'a Tasks,
+    journals: &'a Journals,
+    sessions: &Sessions,
+    caps: &Caps,
+) -> Vec<Vec<&'a Task>> {
+    let may_leave = |task: &&Task| {
+        families::may_leave(task, journals, sessions) && !has_capped_blob(task, journals, caps)
+    };
+
+    let mut packs = Vec::<Vec<&Task>>::new();
+    for (_namespace, share) in tasks.kept().iter() {
+        // The size of the last pack, unless that belongs to another namespace.
+        let mut filled = None;
+        for family in families::of(share.records.iter().map(|(_at, id)| *id), tasks, journals) {
+            if family.len() > SWEEP_MAX || !family.iter().all(may_leave) {
+                continue;
+            }
+            let bytes = families::encoded_bytes(&family, journals);
+            if bytes > families::BYTES_MAX {
+                continue;
+            }
+
+            match packs.last_mut().zip(filled.as_mut()) {
+                // A retry loads a whole pack, so this is no larger than what one command can take.
+                Some((pack, filled))
+                    if *filled + bytes <= families::BYTES_MAX
+                        && pack.len() + family.len() <= SWEEP_MAX =>
+                {
+                    *filled += bytes;
+                    pack.extend(family);
+                }
+                Some(_) | None => {
+                    filled = Some(bytes);
+                    packs.push(family);
+                }
+            }
+        }
+    }
+    packs
+}
+
+fn draft(pack: &[&Task], journals: &Journals, faults: &Faults) -> PackDraft {
     let records = pack.iter().map(|it| {
-        let mut task = it.task.clone();
+        let mut task = Task::clone(it);
         if faults.injected().pack_incomplete {
             task.progress_mut().decisions.clear();
         }
-        (task, journals.records_of(it.task.id).collect())
+        (task, journals.records_of(it.id).collect())
     });
-    let tasks = pack.iter().map(|it| (it.task.id, checksum(it.task, journals))).collect();
+    let tasks = pack.iter().map(|it| (it.id, checksum(it, journals))).collect();
 
-    let mut specs: Vec<_> = pack.iter().map(|it| it.task.spec.expand()).collect();
+    let mut specs: Vec<_> = pack.iter().map(|it| it.spec.expand()).collect();
     if faults.injected().pack_filter_incomplete {
         specs.truncate(1);
     }
@@ -127,13 +172,16 @@ fn draft(pack: &[Candidate<'_>], journals: &Journals, faults: &Faults) -> PackDr
 
 /// An estimate of the memory that archiving could free at most, bytes.
 pub(in crate::shard) const fn completed_memory(tasks: &Tasks, journals: &Journals) -> u64 {
-    tasks.completed_bytes() + journals.finished().weight()
+    let kept = tasks.kept().weight() + journals.kept().weight();
+    tasks.completed_bytes() + journals.finished().weight() + kept
 }
 
-/// Writes packs of the tasks that completed first, so that three quarters of `memory_max` remain.
+/// Writes packs of the tasks that completed first, so that three quarters of `memory_max` remain,
+/// and of all kept tasks.
 pub(in crate::shard) fn draft_packs(
     tasks: &Tasks,
     journals: &Journals,
+    sessions: &Sessions,
     caps: &Caps,
     faults: &Faults,
     memory_max: u64,
@@ -155,11 +203,13 @@ pub(in crate::shard) fn draft_packs(
     }
     // Tasks that would make a tiny pack wait for more of their namespace.
     let bytes_min = (memory_max / 512).min(PACK_BYTES / 16);
-    let packs = classes.into_values().flat_map(cut).filter(|pack| memory(pack) >= bytes_min);
-    let mut packs: Vec<_> = packs.collect();
-    packs.sort_by_key(|pack| pack.first().map(|first| first.task.finished()));
+    let completed = classes.into_values().flat_map(cut);
+    let mut packs = cut_kept(tasks, journals, sessions, caps);
+    packs.extend(completed.map(|pack| pack.into_iter().map(|it| it.task).collect::<Vec<_>>()));
+    packs.retain(|pack| memory(pack, journals) >= bytes_min);
+    packs.sort_by_key(|pack| pack.first().map(|first| first.finished()));
 
-    let freed = packs.iter().map(|pack| memory(pack)).sum();
+    let freed = packs.iter().map(|pack| memory(pack, journals)).sum();
     Drafts {
         packs: packs.iter().take(PACKS_MAX).map(|pack| draft(pack, journals, faults)).collect(),
         remainder: completed_memory(tasks, journals).saturating_sub(freed),

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use quorate_types::{Digest, Payload, TaskDefinition, TaskId, cbor};
+use quorate_types::{Digest, Payload, TaskId, TaskSpec, cbor};
 
 use crate::mentions::{digit_runs, mentions};
 use crate::shard::journals::Record;
@@ -44,7 +44,7 @@ pub(in crate::shard) fn length(bytes: usize) -> u32 {
 }
 
 /// A task with the records of its workflow.
-pub(super) type Packed = (Task, Vec<Record>);
+pub(in crate::shard) type Packed = (Task, Vec<Record>);
 
 pub(super) fn write(records: impl Iterator<Item = Packed>) -> Bytes {
     let mut body = BytesMut::new();
@@ -141,7 +141,7 @@ pub(in crate::shard) fn read(
             split_record(rest).ok_or_else(|| malformed("a record is truncated"))?;
         rest = later;
         if wanted.remove(&id) {
-            let (task, workflow): (StoredTask<'_, TaskDefinition>, _) =
+            let (task, workflow): (StoredTask<'_, TaskSpec>, _) =
                 cbor::decode(record, record.len()).map_err(malformed)?;
             let task = Some(task.into_task(specs)).filter(|task| task.id == id);
             records.push((task.ok_or(PackError::Lacks(id))?, workflow));

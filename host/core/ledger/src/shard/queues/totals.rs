@@ -153,16 +153,17 @@ impl QueueTable {
         });
     }
 
-    /// Adds archived tasks to a queue's completed ones, or removes them.
+    /// Adds archived tasks to a queue's totals, or removes them.
     pub(super) fn count_archived(
         &mut self,
         namespace: &str,
         name: &str,
+        state: TaskState,
         tasks: u64,
         present: bool,
     ) {
         self.update(namespace, name, |totals| {
-            if let Some(count) = totals.count_of(TaskState::Completed) {
+            if let Some(count) = totals.count_of(state) {
                 *count = if present { *count + tasks } else { count.saturating_sub(tasks) };
             }
         });

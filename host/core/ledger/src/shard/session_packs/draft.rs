@@ -3,28 +3,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 
 use quorate_types::service::{SessionPack, SessionPart, Span, StreamId};
 use quorate_types::{Digest, TaskId, Time};
 
+use super::event_parts::event_parts;
 use super::file::{self, PartContent};
-use super::{may_freeze_state, may_run};
+use super::may_freeze_state;
+use super::state_parts::{self, MergedPack, MergedParts, StatePart};
 use crate::shard::cold::PackRef;
 use crate::shard::journals::{Entry, Journals};
 use crate::shard::packs::{PackError, length};
-use crate::shard::sessions::{Session, Sessions, value_memory};
-use crate::shard::streams::{Content, Run, Stream, Streams};
+use crate::shard::sessions::{KeyStub, Session, Sessions};
+use crate::shard::streams::Streams;
 use crate::shard::task::{Phase, Task};
 use crate::shard::tasks::Tasks;
 
-/// A part of the state ends at this size, so that the command which brings it back fits the log.
-const STATE_PART_BYTES: u64 = 1 << 20;
-/// A part of a stream ends with the turn that reaches this size. A reader that has fallen behind
-/// loads its part again for every window, so parts are small.
-const EVENTS_PART_BYTES: u64 = 256 << 10;
 /// A pack ends at this size, because reading one part reads the whole file.
 const PACK_BYTES: u64 = 1 << 20;
 /// Bounds the size of a command, and the time that it takes to apply.
@@ -63,11 +59,23 @@ struct Candidate<'a> {
     active: Time,
     span: Span,
     memory: u64,
+    /// Present if the span is of a session's state.
+    state: Option<StatePart<'a>>,
 }
 
 impl<'a> Candidate<'a> {
     fn of_session(session: &'a Session, span: Span, memory: u64) -> Self {
-        Self { namespace: session.id.namespace(), active: session.active, span, memory }
+        let namespace = session.id.namespace();
+        Self { namespace, active: session.active, span, memory, state: None }
+    }
+
+    fn merged(&self) -> impl Iterator<Item = &'a KeyStub> {
+        self.state.iter().flat_map(|part| &part.merged).copied()
+    }
+
+    /// The size in a pack, before compression.
+    fn bytes(&self) -> u64 {
+        self.memory + self.merged().map(|stub| stub.bytes).sum::<u64>()
     }
 }
 
@@ -90,6 +98,7 @@ impl<'a> Source<'a> {
     pub(super) fn place_of(&self, part: &SessionPart) -> Option<PackRef> {
         let place = match &part.span {
             Span::State(id, ..) => self.sessions.stub(id, part.checksum)?.place,
+            Span::Key(span) => self.sessions.any_key_stub(&span.session, &span.first())?.place,
             Span::Events(id, _first, last) => {
                 self.streams.stub(&StreamId::Session(id.clone()), *last)?.place
             }
@@ -100,8 +109,21 @@ impl<'a> Source<'a> {
 
     /// Writes packs of the sessions that have been idle for longest, so that three quarters of
     /// `memory_max` remain.
-    pub(crate) fn draft(&self, memory_max: u64) -> SessionDrafts {
-        let mut candidates = self.candidates();
+    pub(crate) fn draft(&self, memory_max: u64, merged: Option<&MergedParts>) -> SessionDrafts {
+        let (packs, remainder) = self.choose(memory_max, merged.is_some());
+        let packs = packs.into_iter().map(|parts| self.write(parts, merged)).collect();
+        SessionDrafts { packs, remainder }
+    }
+
+    /// The packs with parts that [`Self::draft`] would take in.
+    pub(crate) fn merged_packs(&self, memory_max: u64) -> Vec<MergedPack> {
+        let (packs, _remainder) = self.choose(memory_max, true);
+        MergedPack::of_stubs(packs.iter().flatten().flat_map(Candidate::merged))
+    }
+
+    /// Returns the parts of each pack, and the memory that cannot move.
+    fn choose(&self, memory_max: u64, has_key_parts: bool) -> (Vec<Vec<Candidate<'a>>>, u64) {
+        let mut candidates = self.candidates(memory_max, has_key_parts);
         let movable: u64 = candidates.iter().map(|it| it.memory).sum();
         candidates.sort_by_key(|it| it.active);
 
@@ -114,13 +136,13 @@ impl<'a> Source<'a> {
                 break;
             }
             let kind = match candidate.span {
-                Span::State(..) => 0,
+                Span::State(..) | Span::Key(_) => 0,
                 Span::Events(..) => 1,
                 Span::Value(..) => 2,
             };
             let class = (candidate.namespace, kind);
             let has_space = |(nth, bytes): &(usize, u64)| {
-                *bytes + candidate.memory <= PACK_BYTES && packs[*nth].len() < PACK_PARTS_MAX
+                *bytes + candidate.bytes() <= PACK_BYTES && packs[*nth].len() < PACK_PARTS_MAX
             };
 
             let (nth, bytes) =
@@ -130,27 +152,24 @@ impl<'a> Source<'a> {
             } else if nth == packs.len() {
                 packs.push(Vec::new());
             }
-            open.insert(class, (nth, bytes + candidate.memory));
+            open.insert(class, (nth, bytes + candidate.bytes()));
             excess = excess.saturating_sub(candidate.memory);
             packs[nth].push(candidate);
         }
 
-        SessionDrafts {
-            packs: packs.into_iter().map(|parts| self.write(parts)).collect(),
-            remainder: self.memory() - movable,
-        }
+        (packs, self.memory() - movable)
     }
 
-    fn candidates(&self) -> Vec<Candidate<'a>> {
+    fn candidates(&self, memory_max: u64, has_key_parts: bool) -> Vec<Candidate<'a>> {
         let ids: BTreeSet<_> =
             self.sessions.with_values().chain(self.streams.warm_sessions()).collect();
 
         let mut candidates = Vec::new();
         for session in ids.into_iter().filter_map(|id| self.sessions.get(id)) {
             if may_freeze_state(session, self.tasks) {
-                self.add_state(session, &mut candidates);
+                self.add_state(session, has_key_parts, &mut candidates);
             }
-            self.add_events(session, &mut candidates);
+            self.add_events(session, memory_max, &mut candidates);
         }
         for task in self.journals.cold_index().movable().keys() {
             self.add_values(*task, &mut candidates);
@@ -171,78 +190,54 @@ impl<'a> Source<'a> {
         for entry in self.journals.entries(id, 0) {
             if let Some(value) = entry.movable_value() {
                 let span = Span::Value(id, entry.content.name.clone());
-                candidates.push(Candidate { namespace, active, span, memory: value.len() as u64 });
+                let memory = value.len() as u64;
+                candidates.push(Candidate { namespace, active, span, memory, state: None });
             }
         }
     }
 
-    fn add_state(&self, session: &'a Session, candidates: &mut Vec<Candidate<'a>>) {
-        let mut values = self.sessions.inline_values(&session.id);
-        while let Some((first, value)) = values.next() {
-            let mut last = first;
-            let mut memory = value_memory(first, value);
-            while memory < STATE_PART_BYTES
-                && let Some((key, value)) = values.next()
-            {
-                last = key;
-                memory += value_memory(key, value);
-            }
-
-            let span = Span::State(session.id.clone(), first.to_owned(), last.to_owned());
-            candidates.push(Candidate::of_session(session, span, memory));
+    fn add_state(
+        &self,
+        session: &'a Session,
+        has_key_parts: bool,
+        candidates: &mut Vec<Candidate<'a>>,
+    ) {
+        for part in state_parts::divide(self.sessions, session, has_key_parts) {
+            let candidate = Candidate::of_session(session, part.span(), part.memory());
+            candidates.push(Candidate { state: Some(part), ..candidate });
         }
     }
 
-    fn add_events(&self, session: &'a Session, candidates: &mut Vec<Candidate<'a>>) {
-        let id = StreamId::Session(session.id.clone());
-        let retention_ms = self.streams.get(&id).and_then(Stream::retention_ms).unwrap_or(0);
-        // A part expires with its last event, so its first outlives the retention by this much.
-        let span_max = Duration::from_millis(retention_ms / 8);
-
-        let runs = self.streams.runs(&id, 0);
-        let runs: Vec<&Run> =
-            runs.take_while(|run| !may_run(session, self.tasks, run.task)).collect();
-        for warm in runs.split(|run| run.stub().is_some()) {
-            let is_end = |run: &&Run| matches!(run.content, Content::End { .. });
-            let turns = warm.split_inclusive(is_end).filter(|turn| turn.last().is_some_and(is_end));
-
-            let mut part = Vec::new();
-            let mut memory = 0;
-            let mut until = Time::ZERO;
-            for turn in turns {
-                if memory >= EVENTS_PART_BYTES || turn.iter().any(|run| run.at > until) {
-                    candidates.extend(events_candidate(session, &part, memory));
-                    part.clear();
-                    memory = 0;
-                    until = turn[0].at + span_max;
-                }
-                part.extend(turn);
-                memory += turn.iter().map(|run| run.memory()).sum::<u64>();
-            }
-            candidates.extend(events_candidate(session, &part, memory));
+    fn add_events(&self, session: &'a Session, memory_max: u64, all: &mut Vec<Candidate<'a>>) {
+        for runs in event_parts(self.streams, self.tasks, session, memory_max) {
+            let span = Span::Events(session.id.clone(), runs[0].first, runs[runs.len() - 1].last());
+            let memory = runs.iter().map(|run| run.memory()).sum();
+            all.push(Candidate::of_session(session, span, memory));
         }
     }
 
-    fn write(&self, candidates: Vec<Candidate<'_>>) -> SessionDraft {
+    /// The content of a span of events or of a journal.
+    fn content(&self, span: &Span) -> PartContent {
+        match span {
+            Span::State(..) | Span::Key(_) => unreachable!("a part of the state has its values"),
+            Span::Events(id, first, last) => {
+                let stream = StreamId::Session(id.clone());
+                let runs = self.streams.part_between(&stream, *first, *last);
+                PartContent::Events(runs.unwrap_or_else(|| unreachable!("a part was chosen")))
+            }
+            Span::Value(task, name) => {
+                let value = self.journals.entry(*task, name).and_then(Entry::movable_value);
+                PartContent::Value(value.unwrap_or_else(|| unreachable!("it was chosen")).clone())
+            }
+        }
+    }
+
+    fn write(&self, candidates: Vec<Candidate<'_>>, merged: Option<&MergedParts>) -> SessionDraft {
         let mut file = file::new_file();
         let mut parts = Vec::new();
-        for Candidate { span, .. } in candidates {
-            let content = match &span {
-                Span::State(id, first, last) => {
-                    PartContent::State(id.clone(), self.sessions.values_between(id, first, last))
-                }
-                Span::Events(id, first, last) => {
-                    let stream = StreamId::Session(id.clone());
-                    let runs = self.streams.turns_between(&stream, *first, *last);
-                    PartContent::Events(runs.unwrap_or_else(|| unreachable!("turns were chosen")))
-                }
-                Span::Value(task, name) => {
-                    let value = self.journals.entry(*task, name).and_then(Entry::movable_value);
-                    PartContent::Value(
-                        value.unwrap_or_else(|| unreachable!("it was chosen")).clone(),
-                    )
-                }
-            };
+        for Candidate { span, state, .. } in candidates {
+            let (span, content) =
+                state.map_or_else(|| (span.clone(), self.content(&span)), |it| it.content(merged));
 
             let part = SessionPart { span, checksum: content.checksum() };
             let bytes = file::append(&mut file, &part, &content);
@@ -250,13 +245,6 @@ impl<'a> Source<'a> {
         }
         SessionDraft::new(file.freeze(), parts)
     }
-}
-
-/// A single run is the end of a turn without events, which is smaller than its stub would be.
-fn events_candidate<'a>(session: &'a Session, runs: &[&Run], memory: u64) -> Option<Candidate<'a>> {
-    let [first, .., last] = runs else { return None };
-    let span = Span::Events(session.id.clone(), first.first, last.last());
-    Some(Candidate::of_session(session, span, memory))
 }
 
 /// Writes a pack again with only the parts that are in use. Returns `None` if that is all of them,

@@ -5,9 +5,10 @@
 //! `SessionPart` in CBOR. The block is the content, compressed with LZ4. The content is CBOR: an array
 //! of keys with their values, an array of runs of events as a snapshot encodes them, or the bytes of
 //! a journal's value. Each part is compressed by itself,
-//! so that a read decompresses only its own, and a rewrite none.
+//! so that a read decompresses only its own, and a rewrite none. Only a pack of feature level 28 has
+//! names with the span `Key`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -18,16 +19,18 @@ use quorate_types::{Digest, TaskId, cbor};
 use crate::mentions::{digit_runs, mentions};
 use crate::shard::journals::value_checksum;
 use crate::shard::packs::{PackError, length, malformed};
-use crate::shard::sessions::{Values, values_checksum};
+use crate::shard::sessions::{Values, key_checksum, values_checksum};
 use crate::shard::streams::{Runs, runs_checksum};
 
 const MAGIC: [u8; 4] = *b"QSES";
 const VERSION: u16 = 1;
-/// Keeps a wrong length from exhausting the memory. The largest content is a turn of about 16 MiB.
+/// Keeps a wrong length from exhausting the memory. The largest content is a turn of about 16 MiB,
+/// which only a shard that does not keep events leaves in one part.
 const CONTENT_BYTES_MAX: usize = 64 << 20;
 
 pub(crate) enum PartContent {
     State(SessionId, Values),
+    Key(SessionId, Values),
     Events(Runs),
     Value(Bytes),
 }
@@ -36,6 +39,7 @@ impl PartContent {
     pub(crate) fn checksum(&self) -> u64 {
         match self {
             Self::State(session, values) => values_checksum(session, values),
+            Self::Key(session, values) => key_checksum(session, values),
             Self::Value(value) => value_checksum(value),
             Self::Events(runs) => runs_checksum(runs),
         }
@@ -60,7 +64,9 @@ pub(super) fn new_file() -> BytesMut {
 /// Adds a part to a file, and returns the bytes that it takes.
 pub(super) fn append(file: &mut BytesMut, part: &SessionPart, content: &PartContent) -> u32 {
     let content = match content {
-        PartContent::State(_session, values) => cbor::encode(values),
+        PartContent::State(_session, values) | PartContent::Key(_session, values) => {
+            cbor::encode(values)
+        }
         PartContent::Value(value) => cbor::encode(value),
         PartContent::Events(runs) => cbor::encode(runs),
     };
@@ -127,6 +133,8 @@ impl Record<'_> {
         let decoded = match &self.part.span {
             Span::State(id, ..) => cbor::decode(content, content.len())
                 .map(|values| PartContent::State(id.clone(), values)),
+            Span::Key(span) => cbor::decode(content, content.len())
+                .map(|values| PartContent::Key(span.session.clone(), values)),
             Span::Value(..) => cbor::decode(content, content.len()).map(PartContent::Value),
             Span::Events(..) => cbor::decode(content, content.len()).map(PartContent::Events),
         };
@@ -141,13 +149,35 @@ pub(crate) fn read_part(
     checksum: u64,
 ) -> Result<PartContent, PackError> {
     let is_wanted = |it: &Record<'_>| {
-        let is_own =
-            matches!(&it.part.span, Span::State(id, ..) | Span::Events(id, ..) if id == session);
+        let is_own = match &it.part.span {
+            Span::State(id, ..) | Span::Events(id, ..) => id == session,
+            Span::Key(span) => span.session == *session,
+            Span::Value(..) => false,
+        };
         is_own && it.part.checksum == checksum
     };
     let record = records(file)?.into_iter().find(is_wanted);
     let record = record.ok_or_else(|| malformed("a part is missing"))?;
     record.decode(&record.decompress()?)
+}
+
+/// Decodes and checks all parts of a session's stream that a pack has, by their checksums.
+pub(crate) fn read_events(
+    file: &[u8],
+    session: &SessionId,
+) -> Result<BTreeMap<u64, Runs>, PackError> {
+    let mut parts = BTreeMap::new();
+    for record in records(file)? {
+        if matches!(&record.part.span, Span::Events(owner, ..) if owner == session)
+            && let PartContent::Events(runs) = record.decode(&record.decompress()?)?
+        {
+            if runs_checksum(&runs) != record.part.checksum {
+                return Err(malformed("a part has another checksum"));
+            }
+            parts.insert(record.part.checksum, runs);
+        }
+    }
+    Ok(parts)
 }
 
 /// Decodes all values of a task's journal that a pack has. The caller must check each of them.
@@ -176,7 +206,7 @@ pub(crate) fn session_pack_mentions(file: &[u8]) -> Result<BTreeSet<Digest>, Pac
 
         match record.decode(&content)? {
             PartContent::Value(value) => found.extend(mentions(&value)),
-            PartContent::State(_session, values) => {
+            PartContent::State(_session, values) | PartContent::Key(_session, values) => {
                 found.extend(values.iter().flat_map(|(_key, value)| mentions(value)));
             }
             PartContent::Events(runs) => {

@@ -1,8 +1,9 @@
-//! Moves the state of sessions to packs, and back.
+//! Moves *shared parts* of the state to packs, and back. Those have the values that are too small for
+//! a [part of their own](super::key_parts), and below feature level 28 all values.
 //!
-//! Only a session without a current turn loses values to a pack, and a turn runs only once all of
-//! them are back. So no change to the state ever meets a stub. Values that are blobs stay, because
-//! their references are small.
+//! Only a session without a current turn loses values to a pack, and a turn runs only once all shared
+//! parts are back. So no change to the state ever meets such a stub. Values that are blobs stay,
+//! because their references are small.
 
 use std::sync::Arc;
 
@@ -89,10 +90,7 @@ impl Sessions {
         &'a self,
         id: &'a SessionId,
     ) -> impl Iterator<Item = (&'a str, &'a Bytes)> {
-        self.values(id, "").filter_map(|(key, value)| match value {
-            Payload::Inline(bytes) => Some((key, bytes)),
-            Payload::Blob { .. } => None,
-        })
+        self.values(id, "").filter_map(inline)
     }
 
     pub(in crate::shard) fn values_between(
@@ -101,7 +99,9 @@ impl Sessions {
         first: &str,
         last: &str,
     ) -> Values {
-        let within = self.inline_values(id).filter(|(key, _value)| (first..=last).contains(key));
+        let from_first = self.value(id, first).map(|value| (first, value));
+        let values = from_first.into_iter().chain(self.values(id, first));
+        let within = values.take_while(|(key, _value)| *key <= last).filter_map(inline);
         within.map(|(key, value)| (key.to_owned(), value.clone())).collect()
     }
 }
@@ -217,6 +217,13 @@ impl Sessions {
             self.waking.remove(&key);
         }
         self.waking.extend(waking_key(after));
+    }
+}
+
+const fn inline<'a>((key, value): (&'a str, &'a Payload)) -> Option<(&'a str, &'a Bytes)> {
+    match value {
+        Payload::Inline(bytes) => Some((key, bytes)),
+        Payload::Blob { .. } => None,
     }
 }
 

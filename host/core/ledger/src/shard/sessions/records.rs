@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use quorate_types::service::KeySpan;
 use quorate_types::session::SessionId;
 use quorate_types::{Payload, TaskId, Time};
 
@@ -30,12 +31,12 @@ pub(crate) struct Session {
     /// These two include the state on disk.
     pub(crate) state_keys: u32,
     pub(crate) state_bytes: u64,
-    /// The parts of the state that are on disk. Absent below feature level 27.
+    /// The shared parts of the state that are on disk. Absent below feature level 27.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) cold: Vec<ColdValues>,
 }
 
-/// The stub of a part of the state.
+/// The stub of a shared part, which may have values of many keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ColdValues {
@@ -45,6 +46,18 @@ pub(crate) struct ColdValues {
     pub(crate) last: Arc<str>,
     pub(super) keys: u32,
     pub(super) bytes: u64,
+}
+
+/// The stub of a part that has values of one key. Absent below feature level 28.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct KeyStub {
+    pub(crate) span: KeySpan,
+    pub(crate) place: PackRef,
+    /// The values with their stored keys.
+    pub(crate) bytes: u64,
+    /// Whether a save of the latest turn has replaced the values, which a retry would bring back.
+    pub(super) is_displaced: bool,
 }
 
 impl Session {
@@ -71,9 +84,12 @@ pub(crate) enum SessionRecord {
     Value(SessionId, Arc<str>, Arc<Payload>),
     /// See [`super::Sessions::uses_disk`].
     UsesDisk,
+    KeyStub(Arc<KeyStub>),
 }
 
 canonical!(ColdValues { place, first, last, keys, bytes });
+canonical!(KeySpan { session, key, newest, oldest });
+canonical!(KeyStub { span, place, bytes, is_displaced });
 
 impl Canonical for Session {
     fn write(&self, out: &mut HashWriter) {
@@ -107,6 +123,7 @@ impl SessionRecord {
             Self::Value(session, key, value) => {
                 RecordHash::of("session-value", &(session, key, value))
             }
+            Self::KeyStub(stub) => RecordHash::of("session-key-stub", &stub),
             Self::UsesDisk => RecordHash::of("sessions-use-disk", &true),
         }
     }

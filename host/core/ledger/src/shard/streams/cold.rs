@@ -1,11 +1,15 @@
-//! Moves the events of ended turns to packs. A stub is a run like any other, which stands for the
-//! runs of whole turns. It expires as a whole, with its last event.
+//! Moves the events of sessions to packs. A stub is a run like any other, which stands for the runs
+//! of a part. It expires as a whole, with its last event.
+//!
+//! A part either ends with the end of a turn, or is from within one long turn. That turn may still
+//! be running, so the stub of such a part keeps an outline.
 
 use std::sync::Arc;
 
 use quorate_types::service::StreamId;
 use quorate_types::session::SessionId;
 
+use super::records::Outline;
 use super::{ColdRuns, Content, Run, StreamRecord, Streams};
 use crate::shard::cold::{ColdPacks, PackRef, checksum};
 
@@ -24,7 +28,7 @@ impl Streams {
 
     /// The memory of the sessions' events, stubs included.
     pub(crate) const fn session_memory(&self) -> u64 {
-        self.session_memory
+        self.session_memory.weight()
     }
 
     /// The memory of the sessions' events, stubs excluded.
@@ -42,8 +46,8 @@ impl Streams {
         self.runs.get(&(id.clone(), last))?.stub()
     }
 
-    /// The runs between two offsets, if none of them is a stub and the last one ends a turn.
-    pub(in crate::shard) fn turns_between(
+    /// The runs between two offsets, if they can form a part.
+    pub(in crate::shard) fn part_between(
         &self,
         id: &StreamId,
         first: u64,
@@ -52,14 +56,15 @@ impl Streams {
         let within = self.runs.range((id.clone(), first.min(last))..=(id.clone(), last));
         let runs: Runs = within.map(|(_key, run)| Arc::clone(run)).collect();
 
-        let ends_turn = matches!(runs.last()?.content, Content::End { .. });
-        (ends_turn && runs.iter().all(|run| run.stub().is_none())).then_some(runs)
+        let is_within_turn = self.keeps_events && !runs.iter().any(|run| run.ends_turn());
+        let is_part = runs.last()?.ends_turn() || is_within_turn;
+        (is_part && runs.iter().all(|run| run.stub().is_none())).then_some(runs)
     }
 }
 
 /// Changes.
 impl Streams {
-    /// Replaces the result of [`Self::turns_between`] by a stub.
+    /// Replaces the result of [`Self::part_between`] by a stub.
     pub(in crate::shard) fn freeze(&mut self, runs: &Runs, place: PackRef) {
         let Some((first, last)) = runs.first().zip(runs.last()) else { return };
         let tasks = || runs.iter().map(|run| run.task);
@@ -68,6 +73,7 @@ impl Streams {
             last: last.last(),
             bytes: runs.iter().map(|run| run.bytes()).sum(),
             tasks: [tasks().fold(last.task, Ord::min), tasks().fold(last.task, Ord::max)],
+            outline: (!last.ends_turn()).then(|| Box::new(Outline::of(runs))),
         };
 
         let content = Content::Cold(Box::new(cold));
@@ -86,12 +92,12 @@ impl Streams {
         });
     }
 
-    /// Replaces a stub by its runs. Only a reader's copy of the state may do this.
+    /// Replaces a stub by the ends of its turns. Only a reader's copy of the state may do this.
     pub(in crate::shard) fn thaw(&mut self, runs: Runs) {
         let Some(last) = runs.last().cloned() else { return };
         self.change(&last.stream, |streams, _stream| {
             streams.remove_run(&last.stream, last.last());
-            runs.into_iter().for_each(|run| streams.insert_run(run));
+            runs.into_iter().filter(|run| run.ends_turn()).for_each(|run| streams.insert_run(run));
         });
     }
 
@@ -107,15 +113,14 @@ impl Streams {
     /// Counts a run in the memory of sessions, and a stub in its pack.
     pub(super) fn count_run(&mut self, run: &Run, present: bool) {
         let StreamId::Session(session) = &run.stream else { return };
-        let count = |sum: &mut u64| {
-            *sum = if present { *sum + run.memory() } else { *sum - run.memory() };
-        };
-
-        count(&mut self.session_memory);
+        self.session_memory.count(session.namespace(), None, run.memory(), present);
         if let Some(stub) = run.stub() {
             return self.packs.count(stub.place, present);
         }
 
+        let count = |sum: &mut u64| {
+            *sum = if present { *sum + run.memory() } else { *sum - run.memory() };
+        };
         count(&mut self.warm_memory);
         let of_session = self.warm.entry(session.clone()).or_default();
         count(of_session);

@@ -1,11 +1,13 @@
 //! The records of streams, and their digests.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use quorate_types::service::StreamId;
+use quorate_types::session::EVENTS_MS_DEFAULT;
 use quorate_types::task_event::TaskEvent;
 use quorate_types::{TaskId, TaskState, Time};
 
@@ -50,10 +52,17 @@ pub(crate) struct Stream {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) enum Retention {
-    /// The events of ended turns are kept for this many milliseconds.
+    /// The events of ended turns are kept for this many milliseconds, except for [`Self::UNSET`].
     Session(u64),
     /// The events go with their task. Only an archived task has a time, because nothing purges it.
     Task { namespace: Arc<str>, until: Option<Time> },
+    /// Like `Session`, for a time that was set since the shard keeps events.
+    Chosen(u64),
+}
+
+impl Retention {
+    /// The default below feature level 28. Once the shard keeps events, it means no retention.
+    pub(super) const UNSET: Self = Self::Session(EVENTS_MS_DEFAULT);
 }
 
 impl Stream {
@@ -74,12 +83,10 @@ impl Stream {
         match (&self.id, &self.retention) {
             (StreamId::Session(session), _) => session.namespace(),
             (StreamId::Task(_), Retention::Task { namespace, .. }) => namespace,
-            (StreamId::Task(task), Retention::Session(_)) => unreachable!("{task} is no session"),
+            (StreamId::Task(task), Retention::Session(_) | Retention::Chosen(_)) => {
+                unreachable!("{task} is no session")
+            }
         }
-    }
-
-    pub(crate) const fn retention_ms(&self) -> Option<u64> {
-        if let Retention::Session(ms) = self.retention { Some(ms) } else { None }
     }
 
     pub(crate) fn stored_outside_steps(&self, task: TaskId) -> u64 {
@@ -107,7 +114,7 @@ pub(crate) enum Content {
         state: TaskState,
         error: Option<String>,
     },
-    /// The runs of whole turns, which are on disk. `task` and `at` are those of the last.
+    /// Runs that are on disk. `task` and `at` are those of the last.
     Cold(Box<ColdRuns>),
 }
 
@@ -121,6 +128,39 @@ pub(crate) struct ColdRuns {
     pub(super) bytes: u64,
     /// The lowest and the highest id among the turns.
     pub(crate) tasks: [TaskId; 2],
+    /// Present if the part is from within one long turn. Every other part ends with a turn's end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) outline: Option<Box<Outline>>,
+}
+
+/// The facts about a part from within a turn that commands and the readers of later events need.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Outline {
+    /// See [`Run::ranges`].
+    ranges: Vec<(u64, u64)>,
+    /// See [`Run::marks`].
+    marks: Vec<(u64, u64)>,
+}
+
+impl Outline {
+    pub(super) fn of(runs: &[Arc<Run>]) -> Self {
+        let stretches = runs.chunk_by(|run, next| run.last() + 1 == next.first);
+        let ranges = stretches.map(|runs| (runs[0].first, runs[runs.len() - 1].last())).collect();
+
+        // A rewind seeks the lowest count from a `seq` on, so each count needs only its last `seq`.
+        let mut last_seqs = BTreeMap::<u64, u64>::new();
+        for (journal_seq, count) in runs.iter().flat_map(|run| run.marks()) {
+            let last_seq = last_seqs.entry(count).or_default();
+            *last_seq = journal_seq.max(*last_seq);
+        }
+        let marks = last_seqs.into_iter().map(|(count, journal_seq)| (journal_seq, count));
+        Self { ranges, marks: marks.collect() }
+    }
+
+    fn memory(&self) -> u64 {
+        (size_of_val(self.ranges.as_slice()) + size_of_val(self.marks.as_slice())) as u64
+    }
 }
 
 /// The data of a run. A model's tokens have a few bytes each, so they share one buffer.
@@ -148,8 +188,46 @@ impl Run {
         if let Content::Cold(stub) = &self.content { Some(stub) } else { None }
     }
 
-    pub(in crate::shard) fn memory(&self) -> u64 {
-        self.stub().map_or_else(|| self.bytes(), |_stub| STUB_BYTES)
+    fn outline(&self) -> Option<&Outline> {
+        self.stub()?.outline.as_deref()
+    }
+
+    /// Whether the last event is the end of a turn.
+    pub(crate) fn ends_turn(&self) -> bool {
+        match &self.content {
+            Content::Data(_) => false,
+            Content::End { .. } => true,
+            Content::Cold(stub) => stub.outline.is_none(),
+        }
+    }
+
+    /// Whether no event can be stored between this run and the next. See [`super::Streams::open_block`].
+    pub(in crate::shard) fn is_sealed_to(&self, next: &Self, open_block: u64) -> bool {
+        next.first < open_block || self.last() + 1 == next.first
+    }
+
+    /// The first and last offset of each stretch of events. A stub that ends a turn hides its gaps.
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = (u64, u64)> {
+        let listed = self.outline().map_or(&[][..], |outline| &outline.ranges);
+        let whole = listed.is_empty().then(|| (self.first, self.last()));
+        whole.into_iter().chain(listed.iter().copied())
+    }
+
+    /// Pairs of the journal's `seq` and the count of events outside steps, to which a rewind can return.
+    pub(super) fn marks(&self) -> impl Iterator<Item = (u64, u64)> {
+        let listed = self.outline().map_or(&[][..], |outline| &outline.marks);
+        let own = match &self.content {
+            Content::Data(packed) => Some((packed.journal_seq, packed.outside_steps)),
+            Content::End { .. } | Content::Cold(_) => None,
+        };
+        own.into_iter().chain(listed.iter().copied())
+    }
+
+    pub(crate) fn memory(&self) -> u64 {
+        if self.stub().is_none() {
+            return self.bytes();
+        }
+        STUB_BYTES + self.outline().map_or(0, Outline::memory)
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -195,6 +273,8 @@ pub(crate) enum StreamRecord {
     Floor(u64),
     /// See `restores`. Absent below feature level 27.
     Boundaries(Vec<u64>),
+    /// See `retention`. Absent below feature level 28.
+    KeepsEvents,
     Stream(Arc<Stream>),
     Run(Arc<Run>),
 }
@@ -204,6 +284,7 @@ impl StreamRecord {
         match self {
             Self::Floor(floor) => RecordHash::of("stream-floor", floor),
             Self::Boundaries(boundaries) => RecordHash::of("stream-boundaries", boundaries),
+            Self::KeepsEvents => RecordHash::of("streams-keep-events", &true),
             Self::Stream(stream) => RecordHash::of("stream", stream),
             Self::Run(run) => RecordHash::of("events", run),
         }
@@ -212,8 +293,22 @@ impl StreamRecord {
 
 canonical!(Stream { id, retention, base, expired, intact, bytes, outside_steps, last_outside });
 canonical!(Run { stream, first, task, at, content });
-canonical!(ColdRuns { place, last, bytes, tasks });
+canonical!(Outline { ranges, marks });
 canonical!(Packed { data, ends, journal_seq, outside_steps });
+
+impl Canonical for ColdRuns {
+    fn write(&self, out: &mut HashWriter) {
+        let Self { place, last, bytes, tasks, outline } = self;
+        place.write(out);
+        last.write(out);
+        bytes.write(out);
+        tasks.write(out);
+        // Without an outline, the digest matches that of older feature levels.
+        if let Some(outline) = outline {
+            outline.write(out);
+        }
+    }
+}
 
 impl Canonical for StreamId {
     fn write(&self, out: &mut HashWriter) {
@@ -231,6 +326,7 @@ impl Canonical for Retention {
     fn write(&self, out: &mut HashWriter) {
         match self {
             Self::Session(ms) => (0_u8, *ms).write(out),
+            Self::Chosen(ms) => (2_u8, *ms).write(out),
             Self::Task { namespace, until } => {
                 (1_u8, *until).write(out);
                 namespace.write(out);

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use quorate_types::TaskId;
 use quorate_types::service::StreamId;
 
-use super::{BLOCK, Content, Stream, StreamRecord, Streams};
+use super::{BLOCK, Run, Stream, StreamRecord, Streams};
+use crate::shard::cold::PackRef;
 
 /// More attempts and ended turns than a lost history can have had in one stream, with those of the
 /// deleted sessions before it. Offsets stay exact in JavaScript for 900 restores.
@@ -33,7 +34,7 @@ impl Streams {
                         Arc::make_mut(stream).base = boundary;
                     }
                 }
-                StreamRecord::Run(_) => {}
+                StreamRecord::KeepsEvents | StreamRecord::Run(_) => {}
             }
             self.restore(record, Clone::clone);
         }
@@ -54,16 +55,34 @@ impl Streams {
     }
 
     /// Whether a reader can have got this offset only in a history that a restore has discarded.
-    pub(crate) fn is_lost(&self, stream: &Stream, offset: u64) -> bool {
-        let next = self.boundaries.iter().find(|boundary| **boundary > offset);
-        let Some(boundary) = next.filter(|boundary| **boundary <= stream.base) else {
-            return false;
+    /// Fails with the place of a part on disk if that is needed to tell, and `loaded` lacks it.
+    pub(crate) fn is_lost<'a>(
+        &self,
+        stream: &Stream,
+        offset: u64,
+        loaded: impl FnOnce(PackRef) -> Option<&'a [Arc<Run>]>,
+    ) -> Result<bool, PackRef> {
+        let next = self.boundaries.iter().copied().find(|boundary| *boundary > offset);
+        let Some(boundary) = next.filter(|boundary| *boundary <= stream.base) else {
+            return Ok(false);
         };
 
-        let earlier = self.runs.get_prev(&(stream.id.clone(), *boundary));
-        let own = earlier.filter(|(_key, run)| run.stream == stream.id);
+        // A part on disk can have events from both sides of the boundary.
+        let spanning = self.run_at(&stream.id, boundary);
+        if spanning.is_some_and(|run| offset <= run.first) {
+            return Ok(false);
+        }
+
+        let last_kept = if let Some(stub) = spanning.and_then(Run::stub) {
+            let runs = loaded(stub.place).ok_or(stub.place)?;
+            runs.iter().map(|run| run.last()).rfind(|last| *last < boundary)
+        } else {
+            let earlier = self.runs.get_prev(&(stream.id.clone(), boundary));
+            earlier.filter(|(_key, run)| run.stream == stream.id).map(|(_key, run)| run.last())
+        };
+
         // The offset that follows a turn's end is the one that comes with the session's state.
-        offset > own.map_or(stream.expired, |(_key, run)| run.last()) + 1
+        Ok(offset > last_kept.unwrap_or(stream.expired) + 1)
     }
 
     /// The offset from which a session's events belong to the turn that has not ended.
@@ -73,7 +92,7 @@ impl Streams {
         }
 
         // The turn may have begun before the restore.
-        let ended = self.runs(&stream.id, 0).rfind(|run| !matches!(run.content, Content::Data(_)));
+        let ended = self.runs(&stream.id, 0).rfind(|run| run.ends_turn());
         ended.map_or(stream.expired, |run| run.last() + 1)
     }
 

@@ -1,13 +1,13 @@
 //! The record of a task's attempts: their start, and the ends that are neither results nor losses.
 
 use quorate_types::Token;
-use quorate_types::error::legacy;
+use quorate_types::error::stored;
 use quorate_types::view::Decision;
 
 use super::{Phase, Task, TaskLease};
 
 fn is_deferred(decision: &Decision) -> bool {
-    decision.ended.as_ref().is_some_and(|how| legacy::is_deferred(how))
+    decision.ended.as_ref().is_some_and(|how| stored::is_deferred(how))
 }
 
 /// The outcome of an attempt that suspended. It is stored, so it cannot be reworded.

@@ -4,7 +4,7 @@
 //! microseconds, which a chosen time hardly ever is. Below feature level 26, that is the only sign.
 //! Later commands mark the one record in 1,000 for which it is wrong.
 
-use quorate_types::{TaskDefinition, Time};
+use quorate_types::{TaskSpec, Time};
 
 use super::Task;
 use crate::clock::ClockOffset;
@@ -42,6 +42,6 @@ impl Task {
         specs: &mut SpecCache,
     ) {
         let not_before = self.spec.not_before().map(|start| created + start.since(was_created));
-        self.respecify(TaskDefinition { not_before, ..self.spec.expand() }, specs);
+        self.respecify(TaskSpec { not_before, ..self.spec.expand() }, specs);
     }
 }

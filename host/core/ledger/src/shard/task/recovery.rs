@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use quorate_types::recovery::{Loss, NextAttempt, Recovery, RecoveryPlan};
 use quorate_types::rng::Rng;
 use quorate_types::text::clipped;
-use quorate_types::{AgentId, Retry, TaskId, Time};
+use quorate_types::{AgentId, Index, Retry, TaskId, Time};
 
 use super::run::RunState;
 use super::{Phase, Task, TaskLease};
@@ -61,6 +61,13 @@ pub(crate) struct RecoveryState {
     /// Absent below feature level 27.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) run: Option<Box<RunState>>,
+    /// Whether the finished task outlasts its default retention. Absent below feature level 28.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_kept: bool,
+    /// The entry that last brought the task back from the archive. With it, a later pack never has
+    /// the digest of an earlier one, which a compaction may still be rewriting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) returned: Option<Index>,
 }
 
 impl Canonical for RecoveryState {
@@ -75,6 +82,8 @@ impl Canonical for RecoveryState {
             inherits_key,
             has_delay,
             run,
+            is_kept,
+            returned,
         } = self;
         (*counts_lost, *losses, *suspected).write(out);
         (*shared, *retried).write(out);
@@ -90,6 +99,13 @@ impl Canonical for RecoveryState {
             "run".write(out);
             run.write(out);
         }
+        if *is_kept {
+            "kept".write(out);
+        }
+        if let Some(index) = returned {
+            "returned".write(out);
+            index.write(out);
+        }
     }
 }
 
@@ -103,6 +119,8 @@ static NO_RECOVERY: RecoveryState = RecoveryState {
     inherits_key: false,
     has_delay: None,
     run: None,
+    is_kept: false,
+    returned: None,
 };
 
 impl Task {

@@ -1,5 +1,4 @@
-//! The part of a task's record that feature level 27 adds: its version, its way to a pause, and its
-//! graceful cancel.
+//! The part of a task's record that has its version and its way to a pause.
 //!
 //! A handler that *pauses on failure* is retried for ten minutes, and then its run is paused instead
 //! of becoming a dead letter. A run is *tied* to the version that last extended its journal.
@@ -10,8 +9,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use quorate_types::Time;
-use quorate_types::run::{CancelOutcome, CancelView, FailingStep, PAUSE_AFTER_MS, RunView};
+use quorate_types::agent::VersionTie;
+use quorate_types::run::{FailingStep, PAUSE_AFTER_MS, RunView};
 
+use super::cancel::Cancel;
 use super::{Phase, Task};
 use crate::clock::CivilClock;
 use crate::set_hash::{Canonical, HashWriter, canonical};
@@ -25,9 +26,18 @@ pub(crate) struct RunState {
     /// The version of the latest attempt's worker.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) version: Option<String>,
-    /// Whether the handler of any attempt was one that pauses on failure.
+    /// Whether the run pauses on failure. Once set, this stays.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) pauses: bool,
+    /// Whether the latest attempt sets `pauses` with its first step, child or wait.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(crate) pauses_once_begun: bool,
+    /// Whether the latest attempt's worker checks its replays for divergence.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(crate) checks_replay: bool,
+    /// Whether the latest attempt has paused the run until an operator retries it.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(crate) until_retry: bool,
     /// The version that the run stays with.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tie: Option<String>,
@@ -71,42 +81,48 @@ pub(crate) struct Failing {
     tries: (u32, u32),
 }
 
-/// A graceful cancel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Cancel {
-    pub(crate) is_stop: bool,
-    /// The attempts that began before the cancel.
-    attempts: u32,
-    pub(crate) has_interrupted: bool,
-    /// Absent for the outcomes that the task's state implies.
-    outcome: Option<CancelOutcome>,
-}
-
-canonical!(RunState {
-    version,
-    pauses,
-    tie,
-    outage,
-    tried,
-    failing,
-    is_permanent,
-    cancel,
-    skipped_micros
-});
 canonical!(Outage { since, pause_at });
 canonical!(Failing { step, error, attempt, tries });
-canonical!(Cancel { is_stop, attempts, has_interrupted, outcome });
 
-impl Canonical for CancelOutcome {
+impl Canonical for RunState {
     fn write(&self, out: &mut HashWriter) {
-        self.name().write(out);
+        let Self {
+            version,
+            pauses,
+            pauses_once_begun,
+            checks_replay,
+            until_retry,
+            tie,
+            outage,
+            tried,
+            failing,
+            is_permanent,
+            cancel,
+            skipped_micros,
+        } = self;
+        version.write(out);
+        pauses.write(out);
+        tie.write(out);
+        outage.write(out);
+        tried.write(out);
+        failing.write(out);
+        is_permanent.write(out);
+        cancel.write(out);
+        skipped_micros.write(out);
+
+        // Without these, the digest matches that of older feature levels.
+        if *pauses_once_begun || *checks_replay || *until_retry {
+            (*pauses_once_begun, *checks_replay, *until_retry).write(out);
+        }
     }
 }
 
 static NO_RUN: RunState = RunState {
     version: None,
     pauses: false,
+    pauses_once_begun: false,
+    checks_replay: false,
+    until_retry: false,
     tie: None,
     outage: None,
     tried: Vec::new(),
@@ -117,6 +133,23 @@ static NO_RUN: RunState = RunState {
 };
 
 impl RunState {
+    /// Whether the latest attempt began at feature level 28 or later. The commands that write to a
+    /// journal or end an attempt are older, so the run's record chooses their rules.
+    pub(crate) const fn has_safe_defaults(&self) -> bool {
+        self.pauses_once_begun || self.checks_replay
+    }
+
+    /// Whether the run tries later versions than the one that it is tied to.
+    const fn seeks_fix(&self) -> bool {
+        self.has_safe_defaults() && (self.outage.is_some() || self.failing.is_some())
+    }
+
+    pub(super) fn version_tie(&self, queue: &str) -> Option<VersionTie> {
+        let version = self.tie.clone()?;
+        let tried = self.seeks_fix().then(|| self.tried.iter().flatten().cloned().collect());
+        Some(VersionTie { version, queue: queue.to_owned(), tried })
+    }
+
     fn note_tried(&mut self, version: Option<String>) {
         if self.tried.contains(&version) {
             return;
@@ -142,7 +175,10 @@ impl Task {
             return;
         }
 
-        let is_retied = run.tie != self.run().tie;
+        let before = self.run();
+        let is_retied = run.tie != before.tie
+            || run.seeks_fix() != before.seeks_fix()
+            || run.tried != before.tried;
         self.recovery_mut().run = (run != NO_RUN).then(|| Box::new(run));
         if is_retied {
             self.derive_wanted();
@@ -181,6 +217,22 @@ impl Task {
         });
     }
 
+    /// Sends a failing run back to the version that it is tied to, if its latest attempt was the
+    /// first that a later version could not continue. Returns whether it did.
+    pub(crate) fn return_to_tie(&mut self) -> bool {
+        let RunState { version, tie, tried, .. } = self.run();
+        let was_trial = self.run().seeks_fix()
+            && tie.is_some()
+            && version.is_some()
+            && version != tie
+            && !tried.contains(version);
+
+        if was_trial {
+            self.update_run(|run| run.note_tried(run.version.clone()));
+        }
+        was_trial
+    }
+
     /// Sends a paused run to the workers of another version.
     pub(crate) fn note_resumption(&mut self, version: Option<String>) {
         self.update_run(|run| {
@@ -203,47 +255,6 @@ impl Task {
     }
 }
 
-/// Cancels.
-impl Task {
-    pub(crate) fn is_stopped(&self) -> bool {
-        self.run().cancel.is_some_and(|cancel| cancel.is_stop)
-    }
-
-    pub(crate) fn begin_cancel(&mut self, is_stop: bool) {
-        let attempts = self.progress().attempts;
-        let new = Cancel { is_stop, attempts, has_interrupted: false, outcome: None };
-        self.update_run(|run| run.cancel.get_or_insert(new).is_stop |= is_stop);
-    }
-
-    /// Whether the latest attempt began before a cancel, and may not have learned of it.
-    pub(crate) fn has_missed_cancel(&self) -> bool {
-        let attempts = self.progress().attempts;
-        self.run().cancel.is_some_and(|it| !it.has_interrupted && it.attempts == attempts)
-    }
-
-    /// Whether the task was stopped before its start, and has not had a worker for `grace` yet.
-    pub(crate) fn is_stopped_unstarted(&self, now: Time, grace: Duration) -> bool {
-        let progress = self.progress();
-        let is_unstarted = match progress.decisions.last() {
-            Some(first) => progress.attempts == 1 && now < first.at + grace,
-            None => true,
-        };
-        is_unstarted && self.run().cancel.is_some_and(|it| it.is_stop && it.attempts == 0)
-    }
-
-    /// Whether the latest attempt knew of a stop from its start, and never got to the interruption.
-    pub(crate) fn has_failed_to_stop(&self) -> bool {
-        let attempts = self.progress().attempts;
-        self.run()
-            .cancel
-            .is_some_and(|it| it.is_stop && !it.has_interrupted && it.attempts < attempts)
-    }
-
-    pub(crate) fn end_cancel(&mut self, outcome: CancelOutcome) {
-        self.update_run(|run| run.cancel.iter_mut().for_each(|it| it.outcome = Some(outcome)));
-    }
-}
-
 impl Task {
     pub(crate) fn run_view(&self, clock: &CivilClock) -> RunView {
         let run = self.run();
@@ -252,6 +263,7 @@ impl Task {
         view.pauses = run.pauses;
         if let Phase::Paused { at } = self.progress().stage {
             view.paused = Some(clock.display(at));
+            view.until_retry = run.until_retry;
         }
 
         if let Some(Failing { step, error, tries, .. }) = &run.failing
@@ -261,15 +273,7 @@ impl Task {
             view.failing = Some(FailingStep::new(step.clone(), tries, error.clone()));
         }
 
-        if let Some(Cancel { is_stop, outcome, .. }) = run.cancel {
-            let implied = match self.result() {
-                Some(_result) => Some(CancelOutcome::Completed),
-                None => self.finished().map(|_at| CancelOutcome::Aborted),
-            };
-            let cancel = view.cancel.insert(CancelView::default());
-            cancel.stop = is_stop;
-            cancel.outcome = outcome.or(implied);
-        }
+        view.cancel = self.cancel_view();
         view
     }
 }

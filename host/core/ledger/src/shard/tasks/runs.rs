@@ -19,6 +19,8 @@ pub(crate) struct PausedKind {
     pub(crate) tried: Vec<Option<String>>,
     /// Whether its handler pauses on failure.
     pub(crate) pauses: bool,
+    /// Whether only an operator resumes it.
+    pub(crate) until_retry: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,6 +43,7 @@ fn paused_key(task: &Task) -> Option<(PausedKind, (Time, TaskId))> {
         version: run.version.clone(),
         tried: run.tried.clone(),
         pauses: run.pauses,
+        until_retry: run.until_retry,
     };
     Some((kind, (run.outage.map_or(task.created, |outage| outage.since), task.id)))
 }

@@ -8,16 +8,17 @@ use std::sync::Arc;
 
 use quorate_types::agent::{AgentOptions, Registration};
 use quorate_types::deployment::{KEPT_VERSIONS_MAX, ReplicaVersions, SourceVersion};
-use quorate_types::feature_level::{
-    FEATURE_LEVEL_DRAINS, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_MOVES,
-};
 use quorate_types::limits::CAPABILITIES_MAX;
 use quorate_types::recovery::Loss;
 use quorate_types::routing::AgentProfile;
+use quorate_types::run::check_version;
 use quorate_types::{AgentId, AgentSpec, EventKind, Incarnation, NodeId, RequestError};
 
 use super::{Agents, Tag};
 use crate::command::{AgentMove, RetireAgent, SetCapabilities};
+use crate::feature_level::{
+    FEATURE_LEVEL_DRAINS, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_MOVES,
+};
 use crate::limits::{BUSY_RETRY_MS, check_agent, check_name, clip};
 use crate::outcome::{Outcome, StepResult};
 use crate::system::context::Ctx;
@@ -33,8 +34,13 @@ pub(in crate::system) fn check_sources(
 ) -> Result<(), RequestError> {
     let limit = if options.deployment.is_some() { 2 * KEPT_VERSIONS_MAX } else { 0 };
     let is_valid = |version: &SourceVersion| {
-        let lengths =
-            [version.capabilities.names().len(), version.pausing.len(), version.queues.len()];
+        let failing = version.failing.iter().flatten().count();
+        let lengths = [
+            version.capabilities.names().len(),
+            version.pausing.len(),
+            failing,
+            version.queues.len(),
+        ];
         version.name == version.digest.short() && lengths.iter().all(|it| *it <= CAPABILITIES_MAX)
     };
     if versions.len() > limit || !versions.iter().all(is_valid) {
@@ -44,9 +50,30 @@ pub(in crate::system) fn check_sources(
 
     for version in versions {
         let names = version.capabilities.names().iter().chain(&version.pausing);
+        let names = names.chain(version.failing.iter().flatten());
         names.chain(&version.queues).try_for_each(|name| check_name("a name", name))?;
     }
     Ok(())
+}
+
+/// Validates the capabilities that an agent lists as pausing or failing.
+pub(in crate::system) fn check_failure_modes(
+    spec: &AgentSpec,
+    profile: &AgentProfile,
+) -> Result<(), RequestError> {
+    let is_unknown = |name: &&String| !spec.capabilities.names().contains(name);
+    let failing = || profile.failing.iter().flatten();
+
+    let reason = if let Some(name) = profile.pausing.iter().find(is_unknown) {
+        format!("`pausing` names `{name}`, which is not among the capabilities")
+    } else if let Some(name) = failing().find(is_unknown) {
+        format!("`failing` names `{name}`, which is not among the capabilities")
+    } else if let Some(name) = failing().find(|name| profile.pausing.contains(*name)) {
+        format!("`pausing` and `failing` both name `{name}`")
+    } else {
+        return Ok(());
+    };
+    Err(RequestError::Invalid(clip(reason)))
 }
 
 /// Returns whether a running hosted agent registered without its plugin's name, before the feature
@@ -181,14 +208,25 @@ impl Agents {
         cx: &mut Ctx<'_>,
         change: SetCapabilities,
     ) -> StepResult {
-        let SetCapabilities { agent: id, incarnation, capabilities } = change;
+        let SetCapabilities { agent: id, incarnation, capabilities, version } = change;
         let agent = self.find_live(id, incarnation)?;
         let spec = AgentSpec { capabilities, ..agent.spec.clone() };
         check_agent(&spec)?;
+        version.as_deref().map_or(Ok(()), check_version)?;
 
         let node = spec.node;
         let name = spec.name.clone();
-        let agent = Agent { spec, ..Agent::clone(agent) };
+        let mut agent = Agent { spec, ..Agent::clone(agent) };
+        // A replica may have changed to a worker's source since the report, and then lists its versions.
+        if let Some(version) = version
+            && agent.profile.sources.is_empty()
+            && agent.profile.version.as_ref() != Some(&version)
+        {
+            agent.profile.set_plugin_version(version);
+            // Paused runs try a version that has come up since they began to fail.
+            agent.registered = Some(cx.at.civil);
+        }
+
         self.store(agent.with_inherited());
         cx.events.push(EventKind::AgentUp { agent: id, incarnation, node, name });
         Ok(Outcome::Done)
@@ -212,7 +250,12 @@ impl Agents {
         let mut agent = Agent::clone(before);
         agent.spec.slots = slots;
         agent.options.queues = SourceVersion::all_queues(&versions);
-        agent.profile = AgentProfile::of_sources(versions);
+        // A plugin lists no versions, and keeps the one that it has reported with its capabilities.
+        let is_versioned_plugin =
+            before.profile.sources.is_empty() && before.profile.checks_replay();
+        if !(versions.is_empty() && is_versioned_plugin) {
+            agent.profile = AgentProfile::of_sources(versions);
+        }
         check_agent(&agent.spec)?;
         if let Some(swarms) = swarms {
             agent.options.swarms = swarms;

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use quorate_types::agent::{Promote, Promoted};
-use quorate_types::error::legacy::FENCED;
+use quorate_types::error::stored::FENCED;
 use quorate_types::recovery::Loss;
 use quorate_types::{AgentSpec, CapabilitySet, EventKind, RequestError};
 

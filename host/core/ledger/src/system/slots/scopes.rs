@@ -9,10 +9,11 @@ use quorate_types::rollout::RolloutEvent;
 use quorate_types::{Digest, EventKind, GroupId, PolicyEpoch, RequestError};
 
 use super::{SlotHistory, Slots, history_hash, policy_hash};
+use crate::feature_level::FEATURE_LEVEL_SAFE_RUNS;
 use crate::outcome::{Outcome, StepResult};
 use crate::system::context::Ctx;
 use crate::system::council::Council;
-use crate::system::records::Policy;
+use crate::system::records::{Policy, Standing};
 
 impl Slots {
     /// The scoped slots of one kind. Each has a history from its first version until its removal.
@@ -80,9 +81,12 @@ impl Slots {
         Ok(Outcome::Done)
     }
 
-    /// Returns the work of each scope whose policy the council excludes to the enclosing scope.
+    /// Returns the work of each scope whose policy the council excludes to the enclosing scope. The
+    /// work of a policy that fails closed fails instead.
     pub(super) fn revert_disallowed_scopes(&mut self, cx: &mut Ctx<'_>, council: &Council) {
-        let is_disallowed = |policy: &&Policy| council.check_pinned(policy, cx.level).is_err();
+        let is_disallowed = |policy: &&Policy| {
+            !policy.is_withdrawn() && council.check_pinned(policy, cx.level).is_err()
+        };
         let disallowed: Vec<Policy> =
             self.scoped_policies().filter(is_disallowed).cloned().collect();
 
@@ -92,10 +96,18 @@ impl Slots {
             cx.events.push(history.record(cx.at, RolloutEvent::Withdrawn, &policy, reason));
             history.rollout = None;
             history.before = None;
-            history.last_epoch = PolicyEpoch(history.last_epoch.0 + 1);
 
-            let native = Policy::native(&policy.slot);
-            self.store_policy(Policy { epoch: history.last_epoch, index: cx.at.index, ..native });
+            if policy.fails_closed() && cx.level >= FEATURE_LEVEL_SAFE_RUNS {
+                self.store_policy(Policy { standing: Standing::Withdrawn, ..policy });
+            } else {
+                history.last_epoch = PolicyEpoch(history.last_epoch.0 + 1);
+                let native = Policy::native(&policy.slot);
+                self.store_policy(Policy {
+                    epoch: history.last_epoch,
+                    index: cx.at.index,
+                    ..native
+                });
+            }
             self.store_history(history, cx.level);
         }
     }

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use quorate_types::queue::TaskQuery;
 use quorate_types::recovery::TaskSelector;
-use quorate_types::task_info::TaskInfo;
-use quorate_types::view::Submitted;
+use quorate_types::view::{Submitted, TaskView};
 use quorate_types::{
-    AgentId, Digest, Incarnation, Payload, RequestError, Submission, TaskDefinition, TaskId,
-    TaskState, TraceId,
+    AgentId, Digest, Incarnation, Payload, RequestError, Submission, TaskId, TaskSpec, TaskState,
+    TraceId,
 };
 
 use crate::tests::fixture::{World, complete, task, text};
@@ -21,20 +20,20 @@ const HOUR: Duration = Duration::from_secs(3600);
 type Worker = (AgentId, Incarnation);
 
 fn world() -> (World, Worker) {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     let worker = world.with_agent(&[]);
     (world, worker)
 }
 
-fn run(world: &mut World, worker: Worker, spec: TaskDefinition) -> TaskId {
+fn run(world: &mut World, worker: Worker, spec: TaskSpec) -> TaskId {
     let id = world.submit(spec);
     let token = world.assign(id, worker);
     world.wait(Duration::from_millis(1)).apply(complete(id, token, "done"));
     id
 }
 
-fn keyed(key: &str) -> TaskDefinition {
-    TaskDefinition { idempotency_key: Some(key.into()), input: text(key), ..task(&[]) }
+fn keyed(key: &str) -> TaskSpec {
+    TaskSpec { idempotency_key: Some(key.into()), input: text(key), ..task(&[]) }
 }
 
 /// Tasks in two queues, of which every fifth stays in memory, and whose packs interleave.
@@ -49,7 +48,7 @@ fn mixed(world: &mut World, worker: Worker) -> Vec<TaskId> {
     (0..90).map(one).collect()
 }
 
-fn list(world: &World, mut query: TaskQuery) -> Vec<Vec<TaskInfo>> {
+fn list(world: &World, mut query: TaskQuery) -> Vec<Vec<TaskView>> {
     let mut pages = Vec::new();
     loop {
         let read = TaskRead::Page(Box::new(query.clone().into()));
@@ -142,15 +141,15 @@ fn key_deduplicates_until_its_pack_expires() {
     let token = world.assign(later, worker);
     world.apply(complete(later, token, ""));
     world.archive();
-    world.wait(23 * HOUR).apply(ShardCommand::SweepByNamespace);
-    let again = world.submit_with_nonce(TaskDefinition { trace: TraceId(9), ..keyed("a") }, 99);
+    world.wait(23 * HOUR).apply(ShardCommand::Sweep);
+    let again = world.submit_with_nonce(TaskSpec { trace: TraceId(9), ..keyed("a") }, 99);
     assert_eq!(again, Ok(Submitted { id, existed: true }));
     assert_eq!(world.try_submit(delayed), Ok(Submitted { id: later, existed: true }));
-    let other = world.submit_with_nonce(TaskDefinition { priority: 1, ..keyed("a") }, 99);
+    let other = world.submit_with_nonce(TaskSpec { priority: 1, ..keyed("a") }, 99);
     assert!(matches!(other, Err(RequestError::Conflict(_))), "{other:?}");
-    assert!(world.submit(TaskDefinition { namespace: "other".into(), ..keyed("a") }) > id);
+    assert!(world.submit(TaskSpec { namespace: "other".into(), ..keyed("a") }) > id);
     assert!(world.ledger.next_due() <= Some(world.now + HOUR));
-    world.wait(HOUR).apply(ShardCommand::SweepByNamespace);
+    world.wait(HOUR).apply(ShardCommand::Sweep);
     assert!(world.ledger.was_purged(id) && world.submit(keyed("a")) > id);
     assert_eq!(world.ledger.shard.archive(), &Default::default());
     assert_eq!((world.ledger.blobs().count(), world.ledger.evictions()), (0, None));
@@ -161,10 +160,10 @@ fn nonce_deduplicates_while_a_node_may_repeat_it() {
     let (mut world, worker) = world();
     let id = run(&mut world, worker, task(&[]));
     world.archive();
-    world.wait(Duration::from_secs(300)).apply(ShardCommand::SweepByNamespace);
+    world.wait(Duration::from_secs(300)).apply(ShardCommand::Sweep);
     assert_eq!(world.submit_with_nonce(task(&[]), 1), Ok(Submitted { id, existed: false }));
     let with_stub = world.ledger.snapshot().len();
-    world.wait(HOUR).apply(ShardCommand::SweepByNamespace);
+    world.wait(HOUR).apply(ShardCommand::Sweep);
     world.restart();
     assert!(world.ledger.snapshot().len() < with_stub && world.views().is_archived(id));
 }
@@ -173,7 +172,7 @@ fn nonce_deduplicates_while_a_node_may_repeat_it() {
 fn archived_task_refuses_changes_and_keeps_its_blobs() {
     let (mut world, worker) = world();
     let digest = Digest::of(b"input");
-    let spec = TaskDefinition { input: Payload::Blob { digest, size: 5 }, ..task(&[]) };
+    let spec = TaskSpec { input: Payload::Blob { digest, size: 5 }, ..task(&[]) };
     let id = run(&mut world, worker, spec);
     let commands = [
         ShardCommand::Cancel(id),
@@ -238,7 +237,7 @@ fn only_the_oldest_completed_tasks_with_a_long_retention_leave() {
     let (mut world, worker) = world();
     let cancelled = world.submit(task(&[]));
     world.apply(ShardCommand::Cancel(cancelled));
-    let short = run(&mut world, worker, TaskDefinition { retention_ms: 59_999, ..task(&[]) });
+    let short = run(&mut world, worker, TaskSpec { retention_ms: 59_999, ..task(&[]) });
     let ids = [(); 4].map(|()| run(world.wait(2 * HOUR), worker, task(&[])));
     let drafts = world.ledger.draft_packs(world.ledger.completed_memory() / 2);
     assert_eq!(drafts.packs.len(), 2, "a pack adds at most an eighth to a retention");
@@ -251,8 +250,7 @@ fn only_the_oldest_completed_tasks_with_a_long_retention_leave() {
 fn full_archive_evicts_from_its_largest_namespace() {
     let (mut world, worker) = world();
     let all = ["quiet", "busy", "busy", "busy"].map(|namespace| {
-        let id =
-            run(&mut world, worker, TaskDefinition { namespace: namespace.into(), ..task(&[]) });
+        let id = run(&mut world, worker, TaskSpec { namespace: namespace.into(), ..task(&[]) });
         let earlier = world.ledger.clone();
         world.pack().into_iter().for_each(|command| _ = world.apply(command));
         let added = world.ledger.references_since(&earlier);

@@ -6,15 +6,12 @@ use quorate_signing::attestation::sign;
 use quorate_signing::council::Signer;
 use quorate_types::attestation::{AttemptFailure, AttemptResult, Attestation, Attester};
 use quorate_types::{
-    AgentId, Digest, Faults, Incarnation, NodeId, Payload, RequestError, TaskDefinition, TaskId,
+    AgentId, Digest, Faults, Incarnation, NodeId, Payload, RequestError, TaskId, TaskSpec,
     TaskState, Token,
 };
 
 use crate::tests::fixture::{World, agent, assert_same_indexes, assignment, complete, task, text};
-use crate::{
-    AssignError, Assignment, FEATURE_LEVEL_ATTESTATION, Ledger, Outcome, SLOT_BALANCER,
-    ShardCommand, SystemCommand,
-};
+use crate::{AssignError, Assignment, Ledger, Outcome, SLOT_BALANCER, ShardCommand};
 
 /// Nodes with one agent each, and one task whose results are compared.
 struct Cluster {
@@ -31,8 +28,8 @@ fn attester(node: u64) -> Attester {
     Attester { node: NodeId(node), key: Digest(signer(node).key().0) }
 }
 
-fn compared(byzantine: u8) -> TaskDefinition {
-    TaskDefinition { deterministic: true, liars_max: byzantine, ..task(&["x"]) }
+fn compared(byzantine: u8) -> TaskSpec {
+    TaskSpec { deterministic: true, liars_max: byzantine, ..task(&["x"]) }
 }
 
 impl Cluster {
@@ -42,7 +39,6 @@ impl Cluster {
 
     fn of(nodes: u64, byzantine: u8) -> Self {
         let mut world = World::new();
-        world.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_ATTESTATION));
         let workers = (1..=nodes).map(|node| {
             let worker = world.start(NodeId(node), 1);
             world.register(agent(&format!("at-{node}"), NodeId(node), worker, &["x"]))
@@ -214,7 +210,7 @@ fn attestations_survive_snapshot() {
 #[test]
 fn only_deterministic_tasks_are_compared() {
     let mut world = World::new();
-    for rejected in [TaskDefinition { deterministic: false, ..compared(1) }, compared(6)] {
+    for rejected in [TaskSpec { deterministic: false, ..compared(1) }, compared(6)] {
         let error = world.submit_with_nonce(rejected, 1);
         assert!(matches!(error, Err(RequestError::Invalid(_))), "{error:?}");
     }

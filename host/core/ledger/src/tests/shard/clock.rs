@@ -3,24 +3,24 @@
 use std::time::Duration;
 
 use quorate_types::workflow::GraphTask;
-use quorate_types::{Faults, Index, Submission, TaskDefinition, TaskId, TaskState, Time};
+use quorate_types::{Faults, Index, Submission, TaskId, TaskSpec, TaskState, Time};
 
 use crate::tests::fixture::{World, complete, fail, task};
-use crate::{Command, Ledger, ShardCommand, SystemCommand, TaskBatch};
+use crate::{Command, Ledger, ShardCommand, SystemCommand};
 
 const MOMENT: Duration = Duration::from_micros(1);
 const SECOND: Duration = Duration::from_secs(1);
-const HOUR: Duration = Duration::from_secs(3_600);
-const DAY: Duration = Duration::from_secs(86_400);
+pub(in crate::tests) const HOUR: Duration = Duration::from_secs(3_600);
+pub(in crate::tests) const DAY: Duration = Duration::from_secs(86_400);
 
 fn world() -> World {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     world.wait(100 * DAY + Duration::from_micros(123));
     world
 }
 
 fn set_clock(world: &mut World, civil: Time) {
-    world.apply(Command::CorrectClock(civil));
+    world.apply(Command::SetClock(civil));
     assert_eq!(world.ledger.digest(), world.ledger.recompute_digest());
     world.restart();
 }
@@ -31,7 +31,7 @@ fn next_start(world: &World) -> Option<Duration> {
 }
 
 fn submit_delayed(world: &mut World) -> TaskId {
-    let spec = TaskDefinition { idempotency_key: Some("once".to_owned()), ..task(&[]) };
+    let spec = TaskSpec { idempotency_key: Some("once".to_owned()), ..task(&[]) };
     let submission = Submission { delay_ms: 3_600_000, ..Submission::new(spec, (1, 1, 0)) };
     world.try_submit(submission).expect("accepted").id
 }
@@ -41,8 +41,8 @@ fn ledger_that_ran_ahead_honours_appointments_after_a_step_back() {
     let mut world = world();
     let (truth, before) = (world.now + SECOND, world.submit(task(&["other"])));
     let during = world.wait(DAY + SECOND).submit(task(&["other"]));
-    let dated = TaskDefinition { deadline: Some(truth + 2 * HOUR), ..task(&[]) };
-    let dated = TaskDefinition { not_before: Some(truth + HOUR), ..dated };
+    let dated = TaskSpec { deadline: Some(truth + 2 * HOUR), ..task(&[]) };
+    let dated = TaskSpec { not_before: Some(truth + HOUR), ..dated };
     assert!(world.submit_with_nonce(dated.clone(), 77).is_err());
 
     set_clock(&mut world, truth);
@@ -76,7 +76,7 @@ fn step_forward_shortens_no_retention_or_backoff() {
 fn task_that_became_ready_early_waits_again() {
     let mut world = world();
     let now = world.now + MOMENT;
-    world.submit(TaskDefinition { not_before: Some(now + HOUR), ..task(&[]) });
+    world.submit(TaskSpec { not_before: Some(now + HOUR), ..task(&[]) });
     set_clock(world.wait(MOMENT), now + DAY);
     assert_eq!((next_start(&world), world.ledger.ready_queues(now).count()), (None, 1));
     set_clock(&mut world, now);
@@ -95,29 +95,31 @@ fn delay_that_started_under_a_wrong_clock_keeps_its_length_and_its_key() {
     assert_eq!(submit_delayed(world.wait(HOUR / 2)), id);
 }
 
+/// The rest of a delay of an hour, if a clock that is a day ahead returns in two steps half-way.
+pub(in crate::tests) fn wait_after_two_steps(set_clock: fn(Time) -> Command) -> Option<Duration> {
+    let mut world = world();
+    world.apply(set_clock(world.now + DAY));
+    submit_delayed(&mut world);
+
+    world.wait(HOUR / 2);
+    world.apply(set_clock(world.now + DAY - 5 * SECOND));
+    world.apply(set_clock(world.now));
+    next_start(&world)
+}
+
 #[test]
 fn delay_keeps_its_length_if_the_clock_returns_in_two_steps() {
-    let wait_after = |command: fn(Time) -> Command| {
-        let mut world = world();
-        world.apply(command(world.now + DAY));
-        submit_delayed(&mut world);
-        world.wait(HOUR / 2);
-        world.apply(command(world.now + DAY - 5 * SECOND));
-        world.apply(command(world.now));
-        next_start(&world)
-    };
-    assert_eq!(wait_after(Command::CorrectClock), Some(HOUR / 2));
-    assert_eq!(wait_after(Command::SetClock), Some(DAY + HOUR / 2), "old logs replay unchanged");
+    assert_eq!(wait_after_two_steps(Command::SetClock), Some(HOUR / 2));
 }
 
 /// The wait of a task that is due in an hour, and was submitted while the clock was a day ahead.
 /// `micros` is the part of a millisecond that the clock shows at the submission and at each step.
-fn wait_after_correction(
+pub(in crate::tests) fn wait_after_correction(
     micros: [u64; 3],
     has_delay: bool,
     submit: fn(Submission) -> ShardCommand,
 ) -> Duration {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     let now = world.wait(100 * DAY).now;
     let [wrong, better, right] = micros.map(|micros| now + Duration::from_micros(micros));
     set_clock(&mut world, wrong + DAY);
@@ -138,7 +140,7 @@ fn wait_after_correction(
 
 #[test]
 fn correction_tells_a_delay_from_a_chosen_time_at_any_microsecond() {
-    let alone = |submission| ShardCommand::SubmitTasks(TaskBatch::group(vec![submission]));
+    let alone = |submission| ShardCommand::submit(vec![submission]);
     let in_graph = |submission| {
         let only = GraphTask { name: "only".to_owned(), after: Vec::new(), submission };
         ShardCommand::SubmitTimedGraph(vec![only])
@@ -150,12 +152,6 @@ fn correction_tells_a_delay_from_a_chosen_time_at_any_microsecond() {
             assert_eq!(wait_after_correction(micros, false, submit), DAY + HOUR, "{micros:?}");
         }
     }
-}
-
-#[test]
-fn submission_of_an_earlier_level_replays_without_a_mark() {
-    let submit = |submission| ShardCommand::Submit(vec![submission]);
-    assert_eq!(wait_after_correction([0, 0, 0], true, submit), DAY + HOUR);
 }
 
 #[test]

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use quorate_types::limits::INLINE_BYTES_MAX;
+use quorate_types::recovery::Loss;
 use quorate_types::{
-    AgentSpec, EventKind, Faults, Payload, PolicyEpoch, RequestError, Requirements, Retry,
-    TaskDefinition, TaskId, TaskState, Time, Token,
+    AgentSpec, EventKind, Faults, Payload, PolicyEpoch, RequestError, Requirements, Retry, TaskId,
+    TaskSpec, TaskState, Time, Token,
 };
 
 use crate::limits::{EPOCHS_MAX, LOST_MAX, Limits};
 use crate::tests::fixture::{
-    N1, World, activation, agent, assignment, complete, fail, states, task, text,
+    N1, World, activation, agent, assignment, complete, fail, lost_attempt, states, task, text,
 };
 use crate::{AssignError, Outcome, SLOT_BALANCER, ShardCommand, SystemCommand};
 
@@ -24,8 +25,7 @@ fn ready(world: &World, wanted: &Requirements, now: Time, limit: usize) -> Vec<(
 fn task_is_submitted_leased_and_completed() {
     let mut world = World::new();
     let worker = world.with_agent(&["index", "rust"]);
-    let spec =
-        TaskDefinition { labels: [("run".to_owned(), "7".to_owned())].into(), ..task(&["index"]) };
+    let spec = TaskSpec { labels: [("run".to_owned(), "7".to_owned())].into(), ..task(&["index"]) };
     let id = world.submit(spec);
     let wanted = task(&["index"]).requirements();
     let waiting: Vec<_> =
@@ -85,11 +85,11 @@ fn lost_lease_is_requeued_and_late_completion_rejected() {
     let worker = world.with_agent(&[]);
     let id = world.submit(task(&[]));
     let old = world.assign(id, worker);
-    let expire = ShardCommand::Expire { leases: vec![(id, old)], reason: "silence".to_owned() };
-    let applied = world.apply(expire.clone());
+    let lose = ShardCommand::Lose(vec![lost_attempt(id, old, Loss::Node)]);
+    let applied = world.apply(lose.clone());
     assert_eq!(applied.outcome, Outcome::Requeued { requeued: 1, dead: 0 });
     assert_eq!(states(&applied.events), [(id, TaskState::Queued)]);
-    assert_eq!(world.outcome(expire), Outcome::Requeued { requeued: 0, dead: 0 });
+    assert_eq!(world.outcome(lose), Outcome::Requeued { requeued: 0, dead: 0 });
 
     let late = world.refusal(complete(id, old, "late"));
     assert!(matches!(&late, RequestError::Conflict(why) if why.contains("stale")), "{late}");
@@ -126,8 +126,7 @@ fn tasks_are_queued_per_namespace() {
     let ours = AgentSpec { namespace: "ours".to_owned(), ..agent("w", N1, node, &["index"]) };
     let ours = world.register(ours).0;
     world.adopt();
-    let of =
-        |namespace: &str| TaskDefinition { namespace: namespace.to_owned(), ..task(&["index"]) };
+    let of = |namespace: &str| TaskSpec { namespace: namespace.to_owned(), ..task(&["index"]) };
     let [mine, foreign] = ["ours", "theirs"].map(|namespace| world.submit(of(namespace)));
 
     for (namespace, id) in [("ours", mine), ("theirs", foreign)] {
@@ -164,7 +163,7 @@ fn failures_back_off_then_dead_letter() {
     let worker = world.with_agent(&[]);
     let retry =
         Retry { attempts_max: 4, backoff_ms: 100, backoff_max_ms: 250, jitter_ppm: 500_000 };
-    let id = world.submit(TaskDefinition { retry, ..task(&[]) });
+    let id = world.submit(TaskSpec { retry, ..task(&[]) });
     let none = task(&[]).requirements();
     for longest_ms in [100, 200, 250] {
         let token = world.assign(id, worker);
@@ -227,7 +226,7 @@ fn cancellation_fences_lease_holder() {
 #[test]
 fn idempotency_key_deduplicates_and_rejects_other_body() {
     let mut world = World::new();
-    let keyed = |input: &str| TaskDefinition {
+    let keyed = |input: &str| TaskSpec {
         idempotency_key: Some("k".to_owned()),
         input: text(input),
         ..task(&[])
@@ -235,11 +234,11 @@ fn idempotency_key_deduplicates_and_rejects_other_body() {
     let first = world.submit_with_nonce(keyed("a"), 1).expect("accepted");
     let again = world.submit_with_nonce(keyed("a"), 2).expect("known");
     assert_eq!((first.existed, again.existed, again.id), (false, true, first.id));
-    let traced = TaskDefinition { trace: quorate_types::TraceId(7), ..keyed("a") };
+    let traced = TaskSpec { trace: quorate_types::TraceId(7), ..keyed("a") };
     assert_eq!(world.submit_with_nonce(traced, 6), Ok(again.clone()), "traces are ignored");
     let other = world.submit_with_nonce(keyed("b"), 3);
     assert!(matches!(other, Err(RequestError::Conflict(_))), "{other:?}");
-    let elsewhere = TaskDefinition { namespace: "other".to_owned(), ..keyed("b") };
+    let elsewhere = TaskSpec { namespace: "other".to_owned(), ..keyed("b") };
     let elsewhere = world.submit_with_nonce(elsewhere, 4).expect("keys are per namespace");
     assert_ne!(elsewhere.id, first.id);
     let restored =
@@ -259,14 +258,14 @@ fn reproposed_submission_creates_one_task() {
 #[test]
 fn batch_rejects_submissions_independently() {
     let mut world = World::with(&Faults::none(), Limits { open_max: 2, ..Limits::default() });
-    let bad = TaskDefinition { priority: 10, ..task(&[]) };
+    let bad = TaskSpec { priority: 10, ..task(&[]) };
     let large = Payload::Inline(vec![0; INLINE_BYTES_MAX + 1].into());
-    let large = TaskDefinition { input: large, ..task(&[]) };
+    let large = TaskSpec { input: large, ..task(&[]) };
     let specs = [task(&[]), bad, large, task(&[]), task(&[])];
     let submissions = (1..).zip(specs);
     let submissions =
         submissions.map(|(n, spec)| quorate_types::Submission::new(spec, (1, 1, n))).collect();
-    let Outcome::Submitted(responses) = world.outcome(ShardCommand::Submit(submissions)) else {
+    let Outcome::Submitted(responses) = world.outcome(ShardCommand::submit(submissions)) else {
         panic!("not submitted");
     };
     let [Ok(_), Err(RequestError::Invalid(_)), Err(RequestError::TooLarge { .. }), Ok(_), busy] =
@@ -285,7 +284,7 @@ fn batch_rejects_submissions_independently() {
 #[test]
 fn inline_bytes_count_against_queue_limit() {
     let mut world = World::with(&Faults::none(), Limits { open_bytes_max: 8, ..Limits::default() });
-    let eight = TaskDefinition { input: text("12345678"), ..task(&[]) };
+    let eight = TaskSpec { input: text("12345678"), ..task(&[]) };
     let first = world.submit(eight.clone());
     let busy = world.submit_with_nonce(eight.clone(), 77);
     assert!(matches!(busy, Err(RequestError::Busy { .. })), "{busy:?}");
@@ -312,9 +311,9 @@ fn assignments_are_counted_for_newest_epochs() {
 fn tasks_are_ordered_by_priority_then_age() {
     let mut world = World::new();
     let [low, first, second, high] =
-        [1, 5, 5, 9].map(|priority| world.submit(TaskDefinition { priority, ..task(&["x"]) }));
+        [1, 5, 5, 9].map(|priority| world.submit(TaskSpec { priority, ..task(&["x"]) }));
     let not_before = Some(world.now + Duration::from_secs(1));
-    let later = TaskDefinition { priority: 7, not_before, ..task(&["x"]) };
+    let later = TaskSpec { priority: 7, not_before, ..task(&["x"]) };
     let later = world.submit(later);
     let wanted = task(&["x"]).requirements();
     let order = |world: &World, now| -> Vec<_> {

@@ -6,12 +6,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_types::queue::ScopedName;
-use quorate_types::quota::{QuotaChange, QuotaRule};
+use quorate_types::quota::{Quota, QuotaChange};
 use quorate_types::rng::Rng;
 use quorate_types::workflow::{EntryContent, GraphTask, JournalWrite, NewEntry, Wait};
-use quorate_types::{
-    AgentId, Incarnation, RequestError, Submission, TaskDefinition, TaskId, Token,
-};
+use quorate_types::{AgentId, Incarnation, RequestError, Submission, TaskId, TaskSpec, Token};
 
 use crate::shard::fairness::KeyIndex;
 use crate::tests::fixture::{World, assignment, complete, fail, task};
@@ -24,20 +22,20 @@ struct Pool {
     agent: (AgentId, Incarnation),
 }
 
-fn keyed(key: &str) -> TaskDefinition {
+fn keyed(key: &str) -> TaskSpec {
     if key.is_empty() { task(&["work"]) } else { task(&["work"]).with_fairness_key(key) }
 }
 
-fn in_queue(queue: &str, key: &str) -> TaskDefinition {
-    TaskDefinition { queue: queue.to_owned(), ..keyed(key) }
+fn in_queue(queue: &str, key: &str) -> TaskSpec {
+    TaskSpec { queue: queue.to_owned(), ..keyed(key) }
 }
 
-fn change(name: &str, quota: Option<QuotaRule>) -> QuotaChange {
+fn change(name: &str, quota: Option<Quota>) -> QuotaChange {
     QuotaChange { id: ScopedName::new("default", name), quota, is_confined: false }
 }
 
-fn quota(edit: impl FnOnce(&mut QuotaRule)) -> Option<QuotaRule> {
-    let mut quota = QuotaRule::default();
+fn quota(edit: impl FnOnce(&mut Quota)) -> Option<Quota> {
+    let mut quota = Quota::default();
     edit(&mut quota);
     Some(quota)
 }
@@ -48,17 +46,17 @@ fn some(text: &str) -> Option<String> {
 
 impl Pool {
     fn new() -> Self {
-        let mut world = World::newest();
+        let mut world = World::with_node();
         let agent = world.with_agent(&["work"]);
         Self { world, agent }
     }
 
-    fn set(&mut self, name: &str, quota: Option<QuotaRule>) {
+    fn set(&mut self, name: &str, quota: Option<Quota>) {
         let command = ShardCommand::ChangeQuota(Box::new(change(name, quota)), 1);
         assert_eq!(self.world.outcome(command), Outcome::Done);
     }
 
-    fn submit(&mut self, spec: &TaskDefinition, count: usize) -> Vec<TaskId> {
+    fn submit(&mut self, spec: &TaskSpec, count: usize) -> Vec<TaskId> {
         (0..count).map(|_nth| self.world.submit(spec.clone())).collect()
     }
 
@@ -98,7 +96,7 @@ fn one_slot_rotates_among_keys_within_a_priority() {
     let mut running = pool.start().expect("a task");
     pool.submit(&keyed("b"), 2);
     pool.submit(&keyed(""), 3);
-    pool.submit(&TaskDefinition { priority: 1, ..keyed("low") }, 1);
+    pool.submit(&TaskSpec { priority: 1, ..keyed("low") }, 1);
     let mut served = Vec::new();
     for _slot in 0..10 {
         pool.finish(running);
@@ -221,7 +219,7 @@ fn ordered_key_runs_one_at_a_time_through_retries() {
     let mut pool = Pool::new();
     pool.set("accounts", quota(|it| (it.key, it.ordered) = (some("a/*"), true)));
     let first = pool.world.submit(keyed("a/1"));
-    let second = pool.world.submit(TaskDefinition { priority: 9, ..in_queue("other", "a/1") });
+    let second = pool.world.submit(TaskSpec { priority: 9, ..in_queue("other", "a/1") });
     let other = pool.world.submit(keyed("a/2"));
     assert_eq!(pool.ready(), [first, other]);
     let token = pool.world.assign(first, pool.agent);
@@ -234,7 +232,7 @@ fn ordered_key_runs_one_at_a_time_through_retries() {
     assert_eq!(pool.ready(), [second, other], "a dead letter leaves the line");
 }
 
-fn spawn_and_wait((task, token): (TaskId, Token), child: TaskDefinition) -> ShardCommand {
+fn spawn_and_wait((task, token): (TaskId, Token), child: TaskSpec) -> ShardCommand {
     let submission = Box::new(Submission::new(child, (0, 0, 0)));
     let content = EntryContent::Child { submission, detached: false };
     let (entries, on) = (vec![NewEntry::new("c".into(), content)], vec!["c".into()]);
@@ -253,7 +251,7 @@ fn spawn_and_wait((task, token): (TaskId, Token), child: TaskDefinition) -> Shar
 #[test]
 fn child_inherits_its_key_and_runs_within_its_ordered_parents_turn() {
     let mut pool = Pool::new();
-    let limits = |it: &mut QuotaRule| {
+    let limits = |it: &mut Quota| {
         (it.key, it.ordered, it.running, it.waiting) = (some("*"), true, Some(1), Some(2))
     };
     pool.set("accounts", quota(limits));
@@ -277,18 +275,18 @@ fn keyed_graph_must_list_dependencies_first() {
         submission: Submission::new(keyed("a"), (1, 1, 1)),
     };
     let graph = ShardCommand::SubmitGraph(vec![node("late", &["early"]), node("early", &[])]);
-    assert!(World::newest().refusal(graph).to_string().contains("must list it later"));
+    assert!(World::with_node().refusal(graph).to_string().contains("must list it later"));
     let unkeyed =
         GraphTask { submission: Submission::new(keyed(""), (1, 1, 1)), ..node("early", &[]) };
     let graph = ShardCommand::SubmitGraph(vec![unkeyed, node("late", &["early"])]);
-    assert!(World::newest().refusal(graph).to_string().contains("both need a fairness key"));
+    assert!(World::with_node().refusal(graph).to_string().contains("both need a fairness key"));
 }
 
 #[test]
 fn waiting_limit_refuses_new_tasks_but_not_a_repeated_one() {
     let mut pool = Pool::new();
     pool.set("team", quota(|it| it.waiting = Some(1)));
-    let spec = TaskDefinition { idempotency_key: some("once"), ..keyed("") };
+    let spec = TaskSpec { idempotency_key: some("once"), ..keyed("") };
     let first = pool.world.submit(spec.clone());
     let refused = pool.world.submit_with_nonce(keyed(""), 99).expect_err("a full backlog");
     assert!(
@@ -296,7 +294,7 @@ fn waiting_limit_refuses_new_tasks_but_not_a_repeated_one() {
         "{refused}"
     );
     assert_eq!(pool.world.submit(spec), first);
-    pool.world.submit(TaskDefinition { namespace: "other".into(), ..keyed("") });
+    pool.world.submit(TaskSpec { namespace: "other".into(), ..keyed("") });
     pool.start();
     pool.world.submit(keyed(""));
 }
@@ -345,11 +343,7 @@ fn random_histories_offer_what_the_quotas_allow() {
                     let (priority, not_before) =
                         (4 + u8::from(step % 5 == 0), Some(pool.world.now + 300 * MS));
                     let not_before = not_before.filter(|_time| step % 4 == 0);
-                    pool.world.submit(TaskDefinition {
-                        priority,
-                        not_before,
-                        ..in_queue(queue, key)
-                    });
+                    pool.world.submit(TaskSpec { priority, not_before, ..in_queue(queue, key) });
                 }
                 5 => leases.extend(
                     pool.ready()
@@ -390,7 +384,7 @@ fn random_histories_offer_what_the_quotas_allow() {
     }
 }
 
-fn random_quota(scope: &str, limit: &str) -> Option<QuotaRule> {
+fn random_quota(scope: &str, limit: &str) -> Option<Quota> {
     quota(|it| {
         match scope {
             "" => {}

@@ -1,18 +1,18 @@
 //! The limits on unfinished tasks that the log sets.
 
-use quorate_types::{RequestError, TaskDefinition};
+use quorate_types::{RequestError, TaskSpec};
 
 use crate::tests::fixture::{World, task, text};
 use crate::{Outcome, ShardCommand, TaskLimits};
 
 fn is_refused(world: &mut World, nonce: u64) -> bool {
-    let spec = TaskDefinition { input: text("four"), ..task(&[]) };
+    let spec = TaskSpec { input: text("four"), ..task(&[]) };
     matches!(world.submit_with_nonce(spec, nonce), Err(RequestError::Busy { .. }))
 }
 
 #[test]
 fn logged_limits_bind_and_survive_a_snapshot() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     assert_eq!(world.ledger.task_limits().open_max, 100_000, "the limit of older feature levels");
     let (before, few) = (world.ledger.shard.sum(), TaskLimits { open_max: 2, open_bytes_max: 99 });
     assert_eq!(world.outcome(ShardCommand::SetLimits(few)), Outcome::Done);

@@ -2,12 +2,13 @@
 
 mod archive;
 mod attestation;
-mod clock;
+pub(super) mod clock;
 mod delivery;
 mod fairness;
+mod labels;
 mod limits;
 mod queues;
 mod recovery;
 mod select;
 mod time;
-mod workflows;
+pub(super) mod workflows;

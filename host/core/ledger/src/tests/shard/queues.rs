@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use quorate_types::queue::{QueueInfo, ScopedName};
-use quorate_types::quota::{QuotaChange, QuotaRule};
-use quorate_types::schedule::{Overlap, ScheduleDefinition};
+use quorate_types::quota::{Quota, QuotaChange};
+use quorate_types::schedule::{Overlap, ScheduleSpec};
 use quorate_types::view::Submitted;
 use quorate_types::{
-    Digest, Faults, Payload, PolicyEpoch, RequestError, Submission, TaskDefinition, TaskId,
-    TaskState, Time,
+    Digest, Faults, Payload, PolicyEpoch, RequestError, Submission, TaskId, TaskSpec, TaskState,
+    Time,
 };
 
 use crate::limits::Limits;
 use crate::tests::fixture::{World, assignment, complete, fail, task};
-use crate::{AssignError, Command, Outcome, ScheduleCommand, ScheduleStep, ShardCommand};
+use crate::{AssignError, Outcome, ScheduleCommand, ScheduleStep, ShardCommand};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -21,8 +21,8 @@ fn named(name: &str) -> ScopedName {
     ScopedName::new("default", name)
 }
 
-fn in_queue(queue: &str) -> TaskDefinition {
-    TaskDefinition { queue: queue.to_owned(), ..task(&["work"]) }
+fn in_queue(queue: &str) -> TaskSpec {
+    TaskSpec { queue: queue.to_owned(), ..task(&["work"]) }
 }
 
 fn ready(world: &World) -> Vec<TaskId> {
@@ -40,7 +40,7 @@ fn totals_follow_each_task_and_count_age_from_when_it_may_start() {
     let worker = world.with_agent(&["work"]);
     let first = world.submit(in_queue("a"));
     let second = world.wait(SECOND).submit(in_queue("a"));
-    world.submit(TaskDefinition { not_before: Some(world.now + 10 * SECOND), ..in_queue("a") });
+    world.submit(TaskSpec { not_before: Some(world.now + 10 * SECOND), ..in_queue("a") });
     world.submit(in_queue("b"));
     let backlog = |world: &World| {
         let QueueInfo { depth, delayed, oldest_age_ms, .. } = queue(world, "a");
@@ -71,8 +71,7 @@ fn paused_queue_leases_nothing_and_spares_other_queues() {
     let mut world = World::new();
     let worker = world.with_agent(&["work"]);
     let [running, first, other] = ["a", "a", "b"].map(|name| world.submit(in_queue(name)));
-    let later =
-        world.submit(TaskDefinition { not_before: Some(world.now + SECOND), ..in_queue("a") });
+    let later = world.submit(TaskSpec { not_before: Some(world.now + SECOND), ..in_queue("a") });
     let token = world.assign(running, worker);
     for _repeat in 0..2 {
         assert_eq!(world.outcome(ShardCommand::PauseQueue(named("a"), true)), Outcome::Done);
@@ -111,10 +110,9 @@ fn queue_without_tasks_is_listed_only_while_it_is_paused() {
 fn delay_counts_from_the_first_submission_under_a_key() {
     let mut world = World::new();
     let submit = |delay_ms| {
-        let spec = TaskDefinition { idempotency_key: Some("k".to_owned()), ..in_queue("a") };
-        ShardCommand::Submit(vec![Submission { delay_ms, ..Submission::new(spec, (1, 1, 1)) }])
+        let spec = TaskSpec { idempotency_key: Some("k".to_owned()), ..in_queue("a") };
+        ShardCommand::submit(vec![Submission { delay_ms, ..Submission::new(spec, (1, 1, 1)) }])
     };
-    assert_eq!([0, 1].map(|delay_ms| Command::from(submit(delay_ms)).level()), [1, 15]);
     let (id, start) = (TaskId::new(0, 0), world.now + 5 * SECOND);
     for existed in [false, true] {
         let expected = Outcome::Submitted(vec![Ok(Submitted { id, existed })]);
@@ -126,10 +124,8 @@ fn delay_counts_from_the_first_submission_under_a_key() {
     assert!(matches!(each[..], [Err(RequestError::Conflict(_))]), "{each:?}");
 }
 
-fn add(name: &str, task: TaskDefinition) -> ShardCommand {
-    ShardCommand::Schedule(ScheduleCommand::Add(Box::new(ScheduleDefinition::new(
-        name, "@daily", task,
-    ))))
+fn add(name: &str, task: TaskSpec) -> ShardCommand {
+    ShardCommand::Schedule(ScheduleCommand::Add(Box::new(ScheduleSpec::new(name, "@daily", task))))
 }
 
 /// The step that a leader would now propose to fire the schedule `s`.
@@ -141,6 +137,7 @@ fn fire(world: &World) -> ShardCommand {
         missed: None,
         closes_period: false,
         applies_overlap: true,
+        compensates: false,
         next: Some(world.now + SECOND),
     };
     ShardCommand::Schedule(ScheduleCommand::Advance(vec![step]))
@@ -176,7 +173,7 @@ fn step_applies_once_and_only_to_the_revision_that_was_read() {
 #[test]
 fn replacement_voids_a_step_and_its_pending_firing_survives_a_restart() {
     let mut world = World::new();
-    let spec = ScheduleDefinition::new("s", "@hourly", in_queue("b"));
+    let spec = ScheduleSpec::new("s", "@hourly", in_queue("b"));
     let replace = ShardCommand::Schedule(ScheduleCommand::Replace(Box::new(spec)));
     assert!(matches!(world.outcome(replace.clone()), Outcome::Rejected(RequestError::NotFound(_))));
 
@@ -204,10 +201,7 @@ fn overlap_rule_decides_a_firing_whose_predecessor_is_unfinished() {
         (Overlap::Cancel, &[Cancelled, Queued], true),
     ] {
         let mut world = World::new();
-        let spec = ScheduleDefinition {
-            overlap,
-            ..ScheduleDefinition::new("s", "* * * * * *", in_queue("a"))
-        };
+        let spec = ScheduleSpec { overlap, ..ScheduleSpec::new("s", "* * * * * *", in_queue("a")) };
         world.apply(ShardCommand::Schedule(ScheduleCommand::Add(Box::new(spec))));
         for _firing in 0..2 {
             let step = fire(world.wait(SECOND));
@@ -236,14 +230,11 @@ fn overlap_rule_decides_a_firing_whose_predecessor_is_unfinished() {
 #[test]
 fn schedule_under_a_full_quota_is_not_proposed_unless_it_can_cancel() {
     for (overlap, fires) in [(Overlap::Allow, false), (Overlap::Cancel, true)] {
-        let (mut world, mut quota) = (World::new(), QuotaRule::default());
+        let (mut world, mut quota) = (World::new(), Quota::default());
         quota.waiting = Some(1);
         let change = QuotaChange { id: named("one"), quota: Some(quota), is_confined: false };
         world.apply(ShardCommand::ChangeQuota(Box::new(change), 1));
-        let spec = ScheduleDefinition {
-            overlap,
-            ..ScheduleDefinition::new("s", "* * * * * *", in_queue("a"))
-        };
+        let spec = ScheduleSpec { overlap, ..ScheduleSpec::new("s", "* * * * * *", in_queue("a")) };
         world.apply(ShardCommand::Schedule(ScheduleCommand::Add(Box::new(spec))));
         world.apply(fire(&world));
         assert_eq!(due(&world).len(), usize::from(fires), "{overlap:?}");
@@ -270,7 +261,7 @@ fn schedule_stays_due_while_the_shard_is_full() {
 #[test]
 fn schedule_holds_its_blob_and_its_name() {
     let (mut world, digest) = (World::new(), Digest::of(b"input"));
-    let spec = TaskDefinition { input: Payload::Blob { digest, size: 5 }, ..in_queue("a") };
+    let spec = TaskSpec { input: Payload::Blob { digest, size: 5 }, ..in_queue("a") };
     for _repeat in 0..2 {
         assert_eq!(world.outcome(add("s", spec.clone())), Outcome::Done);
     }
@@ -286,8 +277,8 @@ fn schedule_holds_its_blob_and_its_name() {
 
     for (command, field) in [
         (add("a/b", spec.clone()), "`name`"),
-        (add("s", TaskDefinition { deadline: Some(Time(1)), ..spec.clone() }), "`task.deadline`"),
-        (add("s", TaskDefinition { priority: 10, ..spec }), "priority"),
+        (add("s", TaskSpec { deadline: Some(Time(1)), ..spec.clone() }), "`task.deadline`"),
+        (add("s", TaskSpec { priority: 10, ..spec }), "priority"),
     ] {
         assert!(world.refusal(command).to_string().contains(field), "{field}");
     }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use quorate_types::recovery::{Loss, NextAttempt, RecoveryPlan};
 use quorate_types::{
-    AgentId, Incarnation, PolicyEpoch, Retry, Submission, TaskDefinition, TaskId, TaskState, Token,
+    AgentId, Incarnation, PolicyEpoch, Retry, Submission, TaskId, TaskSpec, TaskState, Token,
 };
 
 use crate::limits::LOST_MAX;
-use crate::tests::fixture::{N1, World, agent, complete, task, worker};
+use crate::tests::fixture::{N1, World, agent, complete, lost_attempt, task, worker};
 use crate::{LostAttempt, ReadyTask, ShardCommand};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -16,7 +16,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 const SOON: Duration = Duration::from_secs(10);
 
 fn with_worker() -> (World, (AgentId, Incarnation)) {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     let worker = restart_worker(&mut world);
     (world, worker)
 }
@@ -28,12 +28,12 @@ fn restart_worker(world: &mut World) -> (AgentId, Incarnation) {
     worker
 }
 
-fn retrying(attempts_max: u32, backoff_ms: u64) -> TaskDefinition {
+fn retrying(attempts_max: u32, backoff_ms: u64) -> TaskSpec {
     let retry = Retry { attempts_max, backoff_ms, jitter_ppm: 0, ..Retry::default() };
-    TaskDefinition { retry, ..task(&["work"]) }
+    TaskSpec { retry, ..task(&["work"]) }
 }
 
-fn submit_counting(world: &mut World, spec: TaskDefinition) -> TaskId {
+fn submit_counting(world: &mut World, spec: TaskSpec) -> TaskId {
     let submission =
         Submission { counts_lost: true, ..Submission::new(spec, (9, 9, world.ledger.index().0)) };
     world.try_submit(submission).expect("a valid task").id
@@ -45,15 +45,7 @@ fn plan(next: NextAttempt) -> RecoveryPlan {
 }
 
 fn lose(task: TaskId, token: Token, loss: Loss, plan: Option<RecoveryPlan>) -> ShardCommand {
-    ShardCommand::Lose(vec![LostAttempt {
-        task,
-        token,
-        loss,
-        reason: "gone".into(),
-        shared: false,
-        spares_suspect: true,
-        plan,
-    }])
+    ShardCommand::Lose(vec![LostAttempt { plan, ..lost_attempt(task, token, loss) }])
 }
 
 /// The milliseconds until the task may run again, or `None` if it has finished.
@@ -119,7 +111,7 @@ fn each_cause_of_a_loss_has_its_own_limit() {
 
 #[test]
 fn attempt_lost_with_its_node_is_requeued_at_once() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     let first = world.with_agent(&["work"]);
     let id = submit_counting(&mut world, retrying(1, 1000));
     world.assign(id, first);
@@ -222,7 +214,7 @@ fn ready_tasks_merge_woken_ones_by_priority_and_arrival() {
     let soon = Some(world.now + Duration::from_secs(1));
     let specs = [(1, None), (9, soon), (5, None), (5, soon), (9, None), (0, soon)];
     let ids = specs.map(|(priority, not_before)| {
-        world.submit(TaskDefinition { priority, not_before, ..task(&["work"]) })
+        world.submit(TaskSpec { priority, not_before, ..task(&["work"]) })
     });
     let ready = ready(&world);
     assert_eq!(

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_types::recovery::{TaskSelector, TasksChanged};
-use quorate_types::{RequestError, Submission, TaskDefinition, TaskId, TaskState, Timeouts};
+use quorate_types::{RequestError, Submission, TaskId, TaskSpec, TaskState, Timeouts};
 
 use crate::tests::fixture::{World, complete, fail, task};
 use crate::{Command, Outcome, ShardCommand};
@@ -28,9 +28,9 @@ fn changed(world: &mut World, command: ShardCommand) -> TasksChanged {
 
 #[test]
 fn retry_restores_all_attempts_and_removal_frees_the_key() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     let worker = world.with_agent(&["work"]);
-    let spec = TaskDefinition { idempotency_key: Some("k".into()), ..task(&["work"]) };
+    let spec = TaskSpec { idempotency_key: Some("k".into()), ..task(&["work"]) };
     let id = world.submit(spec.clone());
     let (retry, remove) = (
         ShardCommand::RetryTasks(TaskSelector::Id(id)),
@@ -57,13 +57,11 @@ fn retry_restores_all_attempts_and_removal_frees_the_key() {
 
 #[test]
 fn retry_restarts_the_queue_timeout_but_respects_the_deadline() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     let timeouts = Timeouts { queue_ms: Some(1000), ..Timeouts::default() };
-    let waited = world.submit(TaskDefinition { timeouts, ..task(&["work"]) });
-    let late = world.submit(TaskDefinition {
-        deadline: Some(world.now + Duration::from_secs(1)),
-        ..task(&["work"])
-    });
+    let waited = world.submit(TaskSpec { timeouts, ..task(&["work"]) });
+    let late = world
+        .submit(TaskSpec { deadline: Some(world.now + Duration::from_secs(1)), ..task(&["work"]) });
     world.wait(Duration::from_secs(2)).apply(ShardCommand::Sweep);
     let refusal = world.refusal(ShardCommand::RetryTasks(TaskSelector::Id(late)));
     assert!(refusal.to_string().contains("deadline"), "{refusal}");
@@ -74,21 +72,17 @@ fn retry_restarts_the_queue_timeout_but_respects_the_deadline() {
 
 #[test]
 fn filter_pages_through_its_namespace_state_and_queue() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     let deadline = Some(world.now + Duration::from_secs(1));
     let submission = |number: u64| {
         let (namespace, queue) = [("default", "a"), ("default", "b"), ("other", "a")]
             [usize::try_from(number % 3).expect("small")];
-        let spec = TaskDefinition {
-            namespace: namespace.into(),
-            queue: queue.into(),
-            deadline,
-            ..task(&[])
-        };
+        let spec =
+            TaskSpec { namespace: namespace.into(), queue: queue.into(), deadline, ..task(&[]) };
         Submission::new(spec, (2, 2, number))
     };
-    world.apply(ShardCommand::Submit((0..1800).map(submission).collect()));
-    let open = world.submit(TaskDefinition { queue: "a".into(), ..task(&[]) });
+    world.apply(ShardCommand::submit((0..1800).map(submission).collect()));
+    let open = world.submit(TaskSpec { queue: "a".into(), ..task(&[]) });
     for _ in 0..2 {
         world.wait(Duration::from_secs(1)).apply(ShardCommand::Sweep);
     }
@@ -105,11 +99,11 @@ fn filter_pages_through_its_namespace_state_and_queue() {
 
 #[test]
 fn filter_needs_every_label_and_capability() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     let tasks: [(&str, &[&str]); 3] = [("1", &["a", "b"]), ("1", &["a"]), ("2", &["a", "b"])];
     let [both, one, other] = tasks.map(|(customer, capabilities)| {
         let labels = [("customer".to_owned(), customer.to_owned())].into();
-        let id = world.submit(TaskDefinition { labels, ..task(capabilities) });
+        let id = world.submit(TaskSpec { labels, ..task(capabilities) });
         world.apply(ShardCommand::Cancel(id));
         id
     });

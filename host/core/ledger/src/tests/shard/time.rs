@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use quorate_types::limits::FRAME_BYTES_MAX;
+use quorate_types::recovery::Loss;
 use quorate_types::service::TaskFilter;
-use quorate_types::{Digest, Faults, Payload, TaskDefinition, TaskState, Time, Timeouts};
+use quorate_types::{Digest, Faults, Payload, TaskSpec, TaskState, Time, Timeouts};
 
 use crate::limits::{Limits, SWEEP_MAX};
-use crate::tests::fixture::{World, complete, states, task, text};
+use crate::tests::fixture::{World, complete, lost_attempt, states, task, text};
 use crate::{Outcome, ShardCommand};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -31,7 +32,7 @@ fn deadline_ends_queued_and_leased_tasks() {
     let mut world = World::new();
     let worker = world.with_agent(&[]);
     let deadline = Some(world.now + SECOND);
-    let dated = TaskDefinition { deadline, ..task(&[]) };
+    let dated = TaskSpec { deadline, ..task(&[]) };
     let [waiting, running, done] = [(); 3].map(|()| world.submit(dated.clone()));
     let token = world.assign(running, worker);
     let done_token = world.assign(done, worker);
@@ -53,11 +54,10 @@ fn queue_timeout_ends_with_first_lease() {
     let mut world = World::new();
     let worker = world.with_agent(&[]);
     let timeouts = Timeouts { queue_ms: Some(1000), ..Timeouts::default() };
-    let has_timeouts = TaskDefinition { timeouts, ..task(&[]) };
+    let has_timeouts = TaskSpec { timeouts, ..task(&[]) };
     let (waiting, leased) = (world.submit(has_timeouts.clone()), world.submit(has_timeouts));
     let token = world.assign(leased, worker);
-    let expire = ShardCommand::Expire { leases: vec![(leased, token)], reason: "x".to_owned() };
-    world.apply(expire);
+    world.apply(ShardCommand::Lose(vec![lost_attempt(leased, token, Loss::Node)]));
     assert_eq!(world.wait(SECOND).outcome(ShardCommand::Sweep), swept(1, 0));
     assert_eq!(world.state(waiting), TaskState::DeadLetter);
     assert_eq!(world.state(leased), TaskState::Queued, "leased before the timeout");
@@ -69,7 +69,7 @@ fn finished_task_is_purged_with_key_and_blobs() {
     let worker = world.with_agent(&[]);
     let blob = Digest::of(b"large");
     let (idempotency_key, input) = (Some("k".to_owned()), Payload::Blob { digest: blob, size: 5 });
-    let spec = TaskDefinition { idempotency_key, input, retention_ms: 1000, ..task(&[]) };
+    let spec = TaskSpec { idempotency_key, input, retention_ms: 1000, ..task(&[]) };
     let id = world.submit(spec.clone());
     let token = world.assign(id, worker);
     world.apply(complete(id, token, "x"));
@@ -90,12 +90,12 @@ fn blob_is_referenced_until_last_task_is_purged() {
     let mut world = World::new();
     let worker = world.with_agent(&[]);
     let blob = Payload::Blob { digest: Digest::of(b"shared"), size: 6 };
-    let short = TaskDefinition { input: blob.clone(), retention_ms: 1000, ..task(&[]) };
-    let long = TaskDefinition { retention_ms: 2000, ..task(&[]) };
+    let short = TaskSpec { input: blob.clone(), retention_ms: 1000, ..task(&[]) };
+    let long = TaskSpec { retention_ms: 2000, ..task(&[]) };
     let (by_input, responses) = (world.submit(short), world.submit(long));
     world.apply(ShardCommand::Cancel(by_input));
     let token = world.assign(responses, worker);
-    world.apply(ShardCommand::Complete { task: responses, token, result: blob });
+    world.apply(ShardCommand::CompleteOrDefer(responses, token, blob));
     let refers = |world: &World| world.ledger.refers_to(&Digest::of(b"shared"));
     assert_eq!(world.wait(SECOND).outcome(ShardCommand::Sweep), swept(0, 1));
     assert!(refers(&world), "a result still refers to it");
@@ -107,7 +107,7 @@ fn blob_is_referenced_until_last_task_is_purged() {
 fn finished_tasks_are_purged_early_over_byte_limit() {
     let limits = Limits { finished_bytes_max: 8, ..Limits::default() };
     let mut world = World::with(&Faults::none(), limits);
-    let five = TaskDefinition { input: text("12345"), ..task(&[]) };
+    let five = TaskSpec { input: text("12345"), ..task(&[]) };
     let [first, second] = [(); 2].map(|()| {
         let id = world.submit(five.clone());
         world.wait(SECOND).apply(ShardCommand::Cancel(id));
@@ -141,13 +141,13 @@ fn task_pages_skip_nothing() {
     let mut wanted = Vec::new();
     for n in 0..23 {
         let queue = if n % 3 == 0 { "rare" } else { "default" }.to_owned();
-        let id = world.submit(TaskDefinition { queue, ..task(&[]) });
+        let id = world.submit(TaskSpec { queue, ..task(&[]) });
         if n % 2 == 0 {
             world.assign(id, worker);
         }
         wanted.push(id);
     }
-    world.submit(TaskDefinition { namespace: "other".to_owned(), ..task(&[]) });
+    world.submit(TaskSpec { namespace: "other".to_owned(), ..task(&[]) });
     let list = |mut filter: TaskFilter| {
         let mut ids = Vec::new();
         loop {
@@ -177,7 +177,7 @@ fn task_pages_skip_nothing() {
 fn page_of_large_tasks_fits_in_frame() {
     let mut world = World::new();
     let input = Payload::Inline("x".repeat(60 << 10).into());
-    let large = TaskDefinition { input, ..task(&[]) };
+    let large = TaskSpec { input, ..task(&[]) };
     let wanted: Vec<_> = (0..70).map(|_| world.submit(large.clone())).collect();
     let mut filter = TaskFilter { limit: 100, ..TaskFilter::default() };
     let mut seen = Vec::new();
@@ -201,15 +201,14 @@ fn full_table_evicts_from_its_largest_namespace_and_counts_that() {
     for limits in [by_count, by_bytes] {
         let mut world = World::with(&Faults::none(), limits);
         let all = ["quiet", "busy", "busy", "busy", "busy"].map(|namespace| {
-            let spec =
-                TaskDefinition { namespace: namespace.into(), input: text("123"), ..task(&[]) };
+            let spec = TaskSpec { namespace: namespace.into(), input: text("123"), ..task(&[]) };
             let id = world.submit(spec);
             world.wait(SECOND).apply(ShardCommand::Cancel(id));
             id
         });
-        assert_eq!(world.outcome(ShardCommand::SweepByNamespace), swept(0, 2));
+        assert_eq!(world.outcome(ShardCommand::Sweep), swept(0, 2));
         assert_eq!(all.map(|id| world.ledger.was_purged(id)), [false, true, true, false, false]);
-        world.wait(SECOND * 86_400).apply(ShardCommand::SweepByNamespace);
+        world.wait(SECOND * 86_400).apply(ShardCommand::Sweep);
         world.restart();
         let evictions = world.ledger.shard.tasks().evictions().expect("evictions");
         assert_eq!((evictions.tasks, evictions.namespace.as_str()), (2, "busy"), "not expiries");

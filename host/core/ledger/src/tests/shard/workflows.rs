@@ -4,34 +4,39 @@ mod archive;
 mod blob_cap;
 mod cold;
 mod cold_journals;
+mod compensation;
 mod control;
+mod dead_letters;
+mod defaults;
 mod erasure;
 mod events;
 mod graphs;
 mod journal;
+mod key_parts;
 mod lists;
 mod notes;
 mod pauses;
 mod removal;
 mod rewind;
 mod saves;
-mod sessions;
+pub(in crate::tests) mod sessions;
 mod stops;
+mod transcripts;
 
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
-use quorate_types::recovery::TaskSelector;
+use quorate_types::recovery::{Loss, TaskSelector};
 use quorate_types::workflow::{
     EntryContent, JournalEntry, JournalWrite, JournalWritten, NewEntry, Signal, Wait,
 };
-use quorate_types::{AgentId, Incarnation, Submission, TaskDefinition, TaskId, Token};
+use quorate_types::{AgentId, Incarnation, Submission, TaskId, TaskSpec, Token};
 
-use crate::tests::fixture::{World, complete, fail, task, text};
+use crate::tests::fixture::{World, complete, fail, lost_attempt, task, text};
 use crate::{Outcome, ShardCommand};
 
 /// A world with one agent.
-struct Run {
+pub(in crate::tests) struct Run {
     world: World,
     worker: (AgentId, Incarnation),
 }
@@ -50,34 +55,26 @@ impl DerefMut for Run {
     }
 }
 
-type Lease = (TaskId, Token);
+pub(in crate::tests) type Lease = (TaskId, Token);
 
 impl Run {
-    fn new() -> Self {
-        let mut world = World::newest();
+    pub(in crate::tests) fn new() -> Self {
+        let mut world = World::with_node();
         Self { worker: world.with_agent(&["work"]), world }
     }
 
-    fn lease(&mut self, id: TaskId) -> Lease {
+    pub(in crate::tests) fn lease(&mut self, id: TaskId) -> Lease {
         (id, self.world.assign(id, self.worker))
     }
 
     /// Submits a task and leases it.
-    fn begin(&mut self) -> Lease {
+    pub(in crate::tests) fn begin(&mut self) -> Lease {
         let id = self.submit(task(&["work"]));
         self.lease(id)
     }
 
-    fn write(&mut self, write: JournalWrite) -> JournalWritten {
+    pub(in crate::tests) fn write(&mut self, write: JournalWrite) -> JournalWritten {
         let outcome = self.outcome(ShardCommand::WriteJournal(write));
-        let Outcome::JournalWritten(written) = outcome else { panic!("{outcome:?}") };
-        self.restart();
-        written
-    }
-
-    /// Writes as a leader at the newest feature level does.
-    fn write_newest(&mut self, write: JournalWrite) -> JournalWritten {
-        let outcome = self.outcome(ShardCommand::WriteWithAncestors(write));
         let Outcome::JournalWritten(written) = outcome else { panic!("{outcome:?}") };
         self.restart();
         written
@@ -87,11 +84,11 @@ impl Run {
         self.refusal(ShardCommand::WriteJournal(write)).to_string()
     }
 
-    fn entry(&self, id: TaskId, name: &str) -> JournalEntry {
+    pub(in crate::tests) fn entry(&self, id: TaskId, name: &str) -> JournalEntry {
         self.ledger.shard.journals().entry(id, name).expect("an entry").content.clone()
     }
 
-    fn child(&self, id: TaskId, name: &str) -> TaskId {
+    pub(in crate::tests) fn child(&self, id: TaskId, name: &str) -> TaskId {
         self.entry(id, name).task.expect("a task")
     }
 
@@ -106,6 +103,11 @@ impl Run {
         self.restart();
     }
 
+    /// Ends an attempt as if its node had gone down.
+    fn lose(&mut self, (id, token): Lease) {
+        self.apply(ShardCommand::Lose(vec![lost_attempt(id, token, Loss::Node)]));
+    }
+
     fn retry(&mut self, id: TaskId) {
         let outcome = self.outcome(ShardCommand::RetryTasks(TaskSelector::Id(id)));
         assert!(matches!(outcome, Outcome::TasksChanged(_)), "{outcome:?}");
@@ -118,7 +120,10 @@ impl Run {
     }
 }
 
-fn adds((task, token): Lease, entries: impl IntoIterator<Item = NewEntry>) -> JournalWrite {
+pub(in crate::tests) fn adds(
+    (task, token): Lease,
+    entries: impl IntoIterator<Item = NewEntry>,
+) -> JournalWrite {
     let entries = entries.into_iter().collect();
     JournalWrite {
         task,
@@ -132,33 +137,36 @@ fn adds((task, token): Lease, entries: impl IntoIterator<Item = NewEntry>) -> Jo
 }
 
 /// Adds the entries, and waits for all of them.
-fn awaits(lease: Lease, entries: impl IntoIterator<Item = NewEntry>) -> JournalWrite {
+pub(in crate::tests) fn awaits(
+    lease: Lease,
+    entries: impl IntoIterator<Item = NewEntry>,
+) -> JournalWrite {
     let write = adds(lease, entries);
     let on = write.entries.iter().map(|entry| entry.name.clone()).collect();
     JournalWrite { suspend: Some(Wait { on, need: None }), ..write }
 }
 
-fn step(name: &str, value: &str) -> NewEntry {
+pub(in crate::tests) fn step(name: &str, value: &str) -> NewEntry {
     NewEntry::new(name.into(), EntryContent::Step { result: Ok(text(value)), took_ms: 0 })
 }
 
-fn spawn(name: &str, spec: TaskDefinition, detached: bool) -> NewEntry {
+pub(in crate::tests) fn spawn(name: &str, spec: TaskSpec, detached: bool) -> NewEntry {
     let submission = Box::new(Submission::new(spec, (0, 0, 0)));
     NewEntry::new(name.into(), EntryContent::Child { submission, detached })
 }
 
-fn child(name: &str) -> NewEntry {
+pub(in crate::tests) fn child(name: &str) -> NewEntry {
     spawn(name, task(&["work"]), false)
 }
 
-fn expect(name: &str, timeout_ms: Option<u64>) -> NewEntry {
+pub(in crate::tests) fn expect(name: &str, timeout_ms: Option<u64>) -> NewEntry {
     NewEntry::new(name.into(), EntryContent::Signal { timeout_ms })
 }
 
-fn sleep(name: &str, sleep_ms: u64) -> NewEntry {
+pub(in crate::tests) fn sleep(name: &str, sleep_ms: u64) -> NewEntry {
     NewEntry::new(name.into(), EntryContent::Sleep { sleep_ms })
 }
 
-fn signal(task: TaskId, name: &str, value: &str) -> ShardCommand {
+pub(in crate::tests) fn signal(task: TaskId, name: &str, value: &str) -> ShardCommand {
     ShardCommand::Signal(Signal { task, name: name.into(), value: text(value) })
 }

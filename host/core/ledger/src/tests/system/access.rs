@@ -6,11 +6,12 @@ use quorate_types::access::{AccessChange, Joiner, NewInvitation, NewToken, Role,
 use quorate_types::agent::Registration;
 use quorate_types::{Digest, GroupId, Incarnation, NodeId, RequestError, Time};
 
-use crate::tests::fixture::{N1, World, agent, joiner, member, task, worker};
+use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
+use crate::tests::fixture::{N1, World, agent, joiner, member, registration, task, worker};
 use crate::{ClusterCommand, Command, GenerationReset, Outcome, Reservation, SystemCommand};
 
 fn world() -> World {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     world.apply(SystemCommand::SeedMembers(vec![member(1)]));
     world
 }
@@ -122,7 +123,7 @@ fn ended_invitations_make_way_and_none_survives_a_restore() {
         members: vec![member(1)],
         max_node_id: N1,
         reason: "restored".into(),
-        feature_level: 26,
+        feature_level: FEATURE_LEVEL_SUPPORTED,
     };
     let left = world.ledger.clone().reset_generation(world.ledger.index(), &reset).access_list();
     assert_eq!((left.tokens.len(), left.invitations.len()), (1, 0));
@@ -134,7 +135,7 @@ fn audit_entry_names_its_actor() {
     let by = |command: SystemCommand| Command::from(command).by(Some("deploy".into()));
     let key = quorate_types::idempotency::Idempotency::new("", "k", Digest::default());
     world.apply(by(create("ci", "one", None)).keyed(Some(key)));
-    world.apply(by(SystemCommand::RegisterAgent(worker("not audited"))));
+    world.apply(by(registration(worker("not audited"))));
     world.apply(cluster(ClusterCommand::SetAddress(N1, "moved:7401".into())));
     world.restart();
     let records = world.ledger.audit_records(2);

@@ -3,19 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_types::Time;
 use quorate_types::access::{AccessChange, NewToken, Role, hash_backup_secret, hash_secret};
-use quorate_types::feature_level::FEATURE_LEVEL_BACKUPS;
 use quorate_types::rng::Rng;
-use quorate_types::{Index, Time};
 
 use crate::tests::fixture::World;
-use crate::{ApplyError, ClusterCommand, Command, Outcome, SystemCommand};
+use crate::{ClusterCommand, Outcome, SystemCommand};
 
 fn access(change: AccessChange) -> SystemCommand {
     SystemCommand::Cluster(ClusterCommand::ChangeAccess(change))
 }
 
-fn create(name: &str, backup_only: bool) -> SystemCommand {
+pub(in crate::tests) fn create(name: &str, backup_only: bool) -> SystemCommand {
     let hash = if backup_only { hash_backup_secret } else { hash_secret };
     let change =
         if backup_only { AccessChange::CreateBackupToken } else { AccessChange::CreateToken };
@@ -28,28 +27,15 @@ fn create(name: &str, backup_only: bool) -> SystemCommand {
     }))
 }
 
-fn record(taken: Time) -> SystemCommand {
+pub(in crate::tests) fn record(taken: Time) -> SystemCommand {
     SystemCommand::Cluster(ClusterCommand::RecordBackup(taken))
-}
-
-#[test]
-fn backup_commands_need_their_feature_level() {
-    let mut world = World::new();
-    world.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_BACKUPS - 1));
-
-    for command in [create("nightly", true), record(Time(1))] {
-        let applied = world.ledger.apply(Index(100), &Command::from(command).encode(world.now));
-        assert!(matches!(applied, Err(ApplyError::Early { .. })), "{applied:?}");
-    }
-    assert_eq!(world.ledger.access_list().tokens, []);
-    assert_eq!(world.ledger.last_backup(), None);
 }
 
 #[test]
 fn random_histories_keep_the_backup_tokens_and_the_newest_backup() {
     for seed in 0..20 {
         let mut rng = Rng::new(seed);
-        let mut world = World::newest();
+        let mut world = World::with_node();
         let mut backup_tokens = BTreeSet::new();
         let mut newest = None;
 

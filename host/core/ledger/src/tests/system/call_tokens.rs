@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use quorate_types::RequestError;
 use quorate_types::access::{AccessChange, NewToken, Role, hash_call_secret, hash_secret};
-use quorate_types::feature_level::FEATURE_LEVEL_CALL_TOKENS;
-use quorate_types::{Index, RequestError};
 
 use crate::tests::fixture::World;
-use crate::{ApplyError, ClusterCommand, Command, SystemCommand};
+use crate::{ClusterCommand, SystemCommand};
 
 const SECRET: &[u8] = b"secret";
 
@@ -15,7 +14,7 @@ fn access(change: AccessChange) -> SystemCommand {
     SystemCommand::Cluster(ClusterCommand::ChangeAccess(change))
 }
 
-fn create(capabilities: BTreeSet<String>) -> SystemCommand {
+pub(in crate::tests) fn create(capabilities: BTreeSet<String>) -> SystemCommand {
     let token = NewToken {
         name: "chat".to_owned(),
         role: Role::Viewer,
@@ -26,24 +25,13 @@ fn create(capabilities: BTreeSet<String>) -> SystemCommand {
     access(AccessChange::CreateCallToken(token, capabilities))
 }
 
-fn models(count: usize) -> BTreeSet<String> {
+pub(in crate::tests) fn models(count: usize) -> BTreeSet<String> {
     (0..count).map(|number| format!("model-{number}")).collect()
-}
-
-#[test]
-fn call_token_needs_its_feature_level() {
-    let mut world = World::new();
-    world.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CALL_TOKENS - 1));
-
-    let entry = Command::from(create(models(1))).encode(world.now);
-    let applied = world.ledger.apply(Index(100), &entry);
-    assert!(matches!(applied, Err(ApplyError::Early { .. })), "{applied:?}");
 }
 
 #[test]
 fn call_token_keeps_its_capabilities_until_it_is_revoked() {
     let mut world = World::new();
-    world.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CALL_TOKENS));
     for invalid in [models(0), models(17), [String::new()].into()] {
         assert!(matches!(world.refusal(create(invalid)), RequestError::Invalid(_)));
     }

@@ -4,18 +4,16 @@ use quorate_signing::council::{Certificate, Signed, Signer, Statement, Step};
 use quorate_signing::decision::{Batch, Decision};
 use quorate_signing::members::{Change, Genesis, Members, Reconfiguration};
 use quorate_types::council::{ApplyDecision, PolicyPin};
-use quorate_types::feature_level::FEATURE_LEVEL_ROUTING;
 use quorate_types::kv::Value;
 use quorate_types::plugin::RegistryChange;
 use quorate_types::rollout::{Plan, Stage};
 use quorate_types::{Digest, Faults, NodeId, PolicyEpoch, RequestError, cbor};
 
-use super::plugin_registry::world_at;
+use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
 use crate::generation_reset::GenerationReset;
-use crate::tests::fixture::{World, activation, member};
+use crate::tests::fixture::{World, member, policy};
 use crate::{
-    Activate, Advance, FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_FAILURE_HANDLING, Ledger, Offer,
-    Outcome, Revert, SLOT_BALANCER, SLOT_FAILURE, SystemCommand,
+    Activate, Advance, Ledger, Offer, Outcome, Revert, SLOT_BALANCER, SLOT_FAILURE, SystemCommand,
 };
 
 const OPERATOR: u8 = 101;
@@ -53,16 +51,9 @@ fn decided(members: &Members, change: &Change, seeds: &[u8]) -> Decision {
     Decision { certificate, body: body.into() }
 }
 
-fn component(name: &str) -> Activate {
-    let SystemCommand::ActivatePolicy(activate) = activation(name) else {
-        unreachable!("an activation")
-    };
-    activate
-}
-
 /// The change that pins the balancer slot to a policy, or unpins it.
 fn takes(name: Option<&str>) -> Change {
-    let component = name.map(|name| component(name).digest);
+    let component = name.map(|name| policy(name).digest);
     Change::Pin(PolicyPin { slot: SLOT_BALANCER.to_owned(), component, config: String::new() })
 }
 
@@ -70,6 +61,12 @@ fn apply_decision(decision: &Decision) -> SystemCommand {
     let genesis = Value(cbor::encode(&genesis("here")).into());
     let decision = Value(cbor::encode(decision).into());
     SystemCommand::ChangeRegistry(RegistryChange::Heed(ApplyDecision { genesis, decision }))
+}
+
+/// The first decision of a council, which pins the balancer slot to a policy.
+pub(in crate::tests) fn pin(name: &str) -> SystemCommand {
+    let members = genesis("here").initial_members().expect("a council");
+    apply_decision(&decided(&members, &takes(Some(name)), &[1, 2, 3]))
 }
 
 struct Fixture {
@@ -80,7 +77,7 @@ struct Fixture {
 impl Fixture {
     fn open() -> Self {
         let members = genesis("here").initial_members().expect("a council");
-        Self { world: world_at(FEATURE_LEVEL_COUNCIL), members }
+        Self { world: World::new(), members }
     }
 
     fn decide(&mut self, change: &Change) -> Decision {
@@ -93,7 +90,7 @@ impl Fixture {
     fn offer(&mut self, name: &str, stages: usize) -> Outcome {
         let stages = vec![Stage { share_ppm: 0, span_ms: 1000 }; stages];
         let plan = Plan { stages, ..Plan::default() };
-        let offer = Offer { activate: component(name), plan, origin: None };
+        let offer = Offer { activate: policy(name), plan, origin: None };
         self.world.outcome(SystemCommand::OfferPolicy(offer))
     }
 
@@ -133,8 +130,6 @@ fn pinned_slot_accepts_only_decided_policy() {
     fixture.end_soak();
     fixture.decide(&takes(Some("one")));
     assert!(is_denied(&fixture.offer("two", 0)));
-    assert!(is_denied(&fixture.world.outcome(activation("two"))), "direct activation too");
-    assert_eq!(fixture.world.ledger.audit(1)[0].act, "activate policy");
     assert!(!is_denied(&fixture.offer("one", 0)));
     assert_eq!(fixture.revert(true), Outcome::Done);
     assert_eq!(fixture.in_slot(), "default", "the previous policy is not pinned");
@@ -183,7 +178,7 @@ fn generation_reset_drops_council() {
         members: vec![member(1)],
         max_node_id: NodeId(1),
         reason,
-        feature_level: 26,
+        feature_level: FEATURE_LEVEL_SUPPORTED,
     };
     let (last, before) = (fixture.world.ledger.index(), fixture.world.ledger.clone());
     fixture.world.ledger = before.reset_generation(last, &reset);
@@ -235,11 +230,10 @@ fn council_membership_follows_decisions() {
 
 #[test]
 fn council_pins_the_failure_slot() {
-    let world = world_at(FEATURE_LEVEL_FAILURE_HANDLING);
-    let mut fixture = Fixture { world, ..Fixture::open() };
+    let mut fixture = Fixture::open();
     let slot = || SLOT_FAILURE.to_owned();
     let offer = |name| {
-        let activate = Activate { slot: slot(), ..component(name) };
+        let activate = Activate { slot: slot(), ..policy(name) };
         SystemCommand::OfferPolicy(Offer {
             activate,
             plan: Plan { soak_ms: 0, ..Plan::default() },
@@ -247,7 +241,7 @@ fn council_pins_the_failure_slot() {
         })
     };
     assert!(!is_denied(&fixture.world.outcome(offer("before"))));
-    let component = Some(component("one").digest);
+    let component = Some(policy("one").digest);
     fixture.decide(&Change::Pin(PolicyPin { slot: slot(), component, config: String::new() }));
     assert!(is_denied(&fixture.world.outcome(offer("two"))));
     assert!(!is_denied(&fixture.offer("two", 0)), "the balancer is not pinned");
@@ -263,15 +257,15 @@ fn council_pins_the_failure_slot() {
 fn pin_covers_every_scope() {
     const SCOPED: &str = "balancer/capability=llm";
 
-    let mut fixture = Fixture { world: world_at(FEATURE_LEVEL_ROUTING), ..Fixture::open() };
+    let mut fixture = Fixture::open();
     let offer = |name| {
-        let activate = Activate { slot: SCOPED.to_owned(), ..component(name) };
+        let activate = Activate { slot: SCOPED.to_owned(), ..policy(name) };
         let plan = Plan { soak_ms: 0, ..Plan::default() };
         SystemCommand::OfferPolicy(Offer { activate, plan, origin: None })
     };
     let digest = |fixture: &Fixture| fixture.world.ledger.policy(SCOPED).map(|it| it.digest);
     assert!(!is_denied(&fixture.world.outcome(offer("before"))));
-    assert_eq!(digest(&fixture), Some(component("before").digest));
+    assert_eq!(digest(&fixture), Some(policy("before").digest));
 
     fixture.decide(&takes(Some("one")));
     assert_eq!(digest(&fixture), Some(Digest::default()), "the scope inherits again");

@@ -11,7 +11,7 @@ use quorate_types::plugin::{PluginOrigin, Publisher, PublisherKey, RegistryChang
 use quorate_types::rollout::Plan;
 use quorate_types::{Digest, NodeId, PolicyEpoch, RequestError};
 
-use crate::tests::fixture::{N1, World, agent, member, worker};
+use crate::tests::fixture::{N1, World, agent, member, registration, worker};
 use crate::{
     Activate, ClusterCommand, DeploymentCommand, NewDeployment, NodeDown, Offer, Outcome, Revert,
     SystemCommand, UnusedVersions,
@@ -52,7 +52,7 @@ fn scale(replicas: Replicas) -> SystemCommand {
 
 /// Three servers that are up.
 fn cluster() -> World {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     world.apply(SystemCommand::SeedMembers((1..=3).map(member).collect()));
     (2..=3).for_each(|node| _ = world.start(NodeId(node), 1));
     world
@@ -137,7 +137,7 @@ fn replicas_are_spread_and_leave_a_failed_node_for_good() {
     world.start(NodeId(2), 2);
     let late = world.refusal(world.replica_at("crier.2", NodeId(2)));
     assert!(late.to_string().contains("not placed on node n2"), "{late}");
-    let taken = world.refusal(SystemCommand::RegisterAgent(worker("crier.1")));
+    let taken = world.refusal(registration(worker("crier.1")));
     assert!(taken.to_string().contains("is a replica of"), "{taken}");
     assert_eq!(world.ledger.placements(world.now, |_agent| true), []);
 }
@@ -170,14 +170,20 @@ fn surplus_and_drained_replicas_finish_their_work_first() {
     assert!(stopping.retired.is_none() && !stopping.is_active());
     world.assert_state(DeploymentState::Stopping, "left to stop: 2");
 
-    world.wait(Duration::from_secs(30)).place();
-    assert_eq!(world.replica_nodes(), [1, -2, 3], "only a drain waits beyond the grace period");
+    assert_eq!(world.ledger.placements(world.now + Duration::from_secs(599), |_agent| false), []);
+    world.wait(Duration::from_secs(600)).place();
+    assert_eq!(world.replica_nodes(), [1, -2, 3, -1], "tasks outlast the time that calls get");
+
+    let surplus = world.ledger.agent_named("default", "crier.4").expect("registered").id;
+    let idle = world.ledger.placements(world.now, |agent| agent != surplus);
+    world.apply(SystemCommand::Deployment(DeploymentCommand::Place(idle)));
+    assert_eq!(world.replica_nodes(), [1, -2, 3]);
     assert!(world.ledger.agent_named("default", "crier.4").is_some_and(|it| it.retired.is_some()));
 
     world.apply(SystemCommand::Deployment(DeploymentCommand::Undeploy(id())));
     assert!(matches!(world.refusal(scale(Replicas::EveryNode)), RequestError::Conflict(_)));
     world.place();
-    let last = world.ledger.placements(world.now + Duration::from_secs(30), |_agent| false);
+    let last = world.ledger.placements(world.now + Duration::from_secs(600), |_agent| false);
     world.apply(SystemCommand::Deployment(DeploymentCommand::Place(last)));
     assert!(world.ledger.deployments().next().is_none() && world.ledger.agents().next().is_none());
     assert!(!world.ledger.refers_to(&digest(1)));

@@ -1,9 +1,11 @@
 //! The member list: seeding, id reuse and removal.
 
-use quorate_types::{EventKind, Faults, Incarnation, NodeId, RequestError};
+use std::collections::BTreeSet;
+
+use quorate_types::{EventKind, Faults, GroupId, Incarnation, NodeId, RequestError};
 
 use crate::tests::fixture::{N1, World, agent, member};
-use crate::{ClusterMember, Ledger, NodeUp, Outcome, SystemCommand};
+use crate::{ClusterMember, Ledger, NodeUp, Outcome, Reservation, SystemCommand};
 
 fn seed(ids: &[u64]) -> SystemCommand {
     SystemCommand::SeedMembers(ids.iter().copied().map(member).collect())
@@ -11,6 +13,11 @@ fn seed(ids: &[u64]) -> SystemCommand {
 
 fn admit(member: ClusterMember) -> SystemCommand {
     SystemCommand::AdmitMember(member)
+}
+
+pub(in crate::tests) fn reserve(group: u32, voters: &[u64]) -> SystemCommand {
+    let voters = voters.iter().copied().map(NodeId).collect();
+    SystemCommand::ReserveVoters(Reservation { group: GroupId(group), voters })
 }
 
 fn listed(ledger: &Ledger) -> Vec<u64> {
@@ -99,4 +106,27 @@ fn member_list_survives_snapshot() {
         (world.ledger.member_list(), world.ledger.digest())
     );
     assert_eq!(after.member_list().next_id(), NodeId(4));
+}
+
+#[test]
+fn reservation_and_removal_exclude_each_other() {
+    let mut world = World::new();
+    world.apply(SystemCommand::SeedMembers([1, 2, 3, 4].map(member).into()));
+    assert_eq!(world.outcome(reserve(1, &[1, 2, 4])), Outcome::Done);
+    assert_eq!(world.outcome(reserve(1, &[1, 2, 4])), Outcome::Done, "again");
+    let votes = world.refusal(SystemCommand::RemoveMember(NodeId(4)));
+    let RequestError::Conflict(why) = &votes else { panic!("{votes:?}") };
+    assert!(why.contains("votes in group g1") && why.contains("set the voters"), "{why}");
+    assert_eq!(world.outcome(reserve(1, &[1, 2, 3])), Outcome::Done, "a new reservation");
+    assert_eq!(world.outcome(SystemCommand::RemoveMember(NodeId(4))), Outcome::Done);
+    let late = world.refusal(reserve(2, &[1, 2, 4]));
+    assert!(matches!(&late, RequestError::Conflict(why) if why.contains("not a member")), "{late}");
+    let list = world.ledger.member_list();
+    assert_eq!(list.reserved(GroupId(1)), Some(&BTreeSet::from([1, 2, 3].map(NodeId))));
+    assert_eq!(
+        (list.reserved_in(NodeId(3)), list.reserved_in(NodeId(4))),
+        (Some(GroupId(1)), None)
+    );
+    let again = Ledger::restore(Ledger::new(&Faults::none()), &world.ledger.snapshot());
+    assert_eq!(again.expect("a valid snapshot").digest(), world.ledger.digest());
 }

@@ -1,16 +1,17 @@
 //! Tests of the system state machine.
 
 mod access;
-mod backups;
-mod call_tokens;
-mod council;
+pub(super) mod backups;
+pub(super) mod call_tokens;
+pub(super) mod council;
 pub(super) mod deployments;
-mod members;
-mod plugin_registry;
-mod registration;
+pub(super) mod members;
+pub(super) mod plugin_registry;
+pub(super) mod registration;
 mod restrictions;
-mod rollouts;
+pub(super) mod rollouts;
 mod rotation;
-mod secrets;
+pub(super) mod secrets;
 mod standby;
+mod standing;
 mod swarms;

@@ -2,33 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use quorate_types::feature_level::FEATURE_LEVEL_STAGE_AUDIT;
 use quorate_types::plugin::{PluginOrigin, Publisher, PublisherKey, RegistryChange, Release};
 use quorate_types::rollout::{Plan, Stage};
 use quorate_types::{Digest, Faults, PolicyEpoch, RequestError};
 
 use super::rollouts::advance;
-use crate::tests::fixture::{World, activation, member};
-use crate::{
-    AuditNote, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_REGISTRY, Ledger, Offer, Outcome,
-    SLOT_BALANCER, SystemCommand,
-};
+use crate::tests::fixture::{World, member, policy};
+use crate::{AuditNote, Ledger, Offer, Outcome, SLOT_BALANCER, SystemCommand};
 
 const KEY: PublisherKey = PublisherKey::new([7; 32]);
 
-fn world() -> World {
-    world_at(FEATURE_LEVEL_REGISTRY)
-}
-
-pub(super) fn world_at(feature_level: u32) -> World {
-    let mut world = World::new();
-    world.outcome(SystemCommand::RaiseFeatureLevel(feature_level));
-    world
-}
-
 impl World {
     /// Applies a command that must be denied and audited, and returns the reason.
-    pub(super) fn denied(&mut self, command: SystemCommand) -> String {
+    pub(in crate::tests) fn denied(&mut self, command: SystemCommand) -> String {
         let outcome = self.outcome(command);
         let Outcome::Rejected(RequestError::Denied(why)) = outcome else { panic!("{outcome:?}") };
         assert_eq!(self.ledger.audit(1)[0].denied.as_ref(), Some(&why));
@@ -36,32 +22,49 @@ impl World {
     }
 }
 
-fn change(change: RegistryChange) -> SystemCommand {
+pub(in crate::tests) fn change(change: RegistryChange) -> SystemCommand {
     SystemCommand::ChangeRegistry(change)
 }
 
-fn trust(name: &str) -> SystemCommand {
+pub(in crate::tests) fn trust(name: &str) -> SystemCommand {
     let grants = BTreeSet::from(["log".to_owned()]);
     change(RegistryChange::Trust(Publisher { key: KEY, name: name.to_owned(), grants }))
 }
 
-fn release(version: &str, content: &[u8]) -> Release {
+pub(in crate::tests) fn release(version: &str, content: &[u8]) -> Release {
     let (name, version) = ("fewest".to_owned(), version.parse().expect("a version"));
     Release { name, version, publisher: KEY, digest: Digest::of(content), size: 9 }
 }
 
-fn offer(version: &str) -> SystemCommand {
-    let SystemCommand::ActivatePolicy(activate) = activation(version) else {
-        unreachable!("an activation")
-    };
+pub(in crate::tests) fn offer(version: &str) -> SystemCommand {
+    let activate = policy(version);
     let Release { name, version, publisher, .. } = release(version, b"");
     let origin = Some(Box::new(PluginOrigin { publisher, name, version }));
     SystemCommand::OfferPolicy(Offer { activate, plan: Plan::default(), origin })
 }
 
+/// Offers a version with one stage, in which it only shadows.
+pub(in crate::tests) fn trial(version: &str) -> SystemCommand {
+    let SystemCommand::OfferPolicy(mut offer) = offer(version) else { unreachable!("an offer") };
+    offer.plan.stages.push(Stage { share_ppm: 0, span_ms: 1000 });
+    SystemCommand::OfferPolicy(offer)
+}
+
+/// Activates version 1.0.0, and rolls 2.0.0 back while it is on trial.
+pub(in crate::tests) fn roll_back_trial(world: &mut World) {
+    world.outcome(trust("acme"));
+    world.outcome(offer("1.0.0"));
+    world.outcome(advance(1, 1));
+    assert_eq!(world.outcome(trial("2.0.0")), Outcome::Offered(PolicyEpoch(2)));
+
+    let (slot, reason) = (SLOT_BALANCER.to_owned(), "3 traps".to_owned());
+    let revert = crate::Revert { slot, epoch: PolicyEpoch(2), reason, automatic: true };
+    world.outcome(SystemCommand::RevertPolicy(revert));
+}
+
 #[test]
 fn release_is_immutable_and_retains_its_blob() {
-    let mut world = world();
+    let mut world = World::new();
     let untrusted = world.denied(change(RegistryChange::Add(release("1.0.0", b"one"))));
     assert!(untrusted.contains("does not trust"), "{untrusted}");
     world.outcome(trust("acme"));
@@ -91,7 +94,7 @@ fn release_is_immutable_and_retains_its_blob() {
 
 #[test]
 fn downgrade_is_denied_except_by_rollback() {
-    let mut world = world();
+    let mut world = World::new();
     world.outcome(trust("acme"));
     world.outcome(offer("1.1.0"));
     world.outcome(offer("1.2.0"));
@@ -112,51 +115,31 @@ fn downgrade_is_denied_except_by_rollback() {
 
 #[test]
 fn offer_must_match_registered_component() {
-    for (level, is_denied) in [(FEATURE_LEVEL_REGISTRY, false), (FEATURE_LEVEL_CAPABILITIES, true)]
-    {
-        let mut world = world_at(level);
-        world.outcome(trust("acme"));
-        world.outcome(change(RegistryChange::Add(release("1.0.0", b"one"))));
-        if is_denied {
-            let other = world.denied(offer("1.0.0"));
-            assert!(other.contains("which is another component"), "{other}");
-        } else {
-            assert!(matches!(world.outcome(offer("1.0.0")), Outcome::Activated(..)));
-        }
-    }
+    let mut world = World::new();
+    world.outcome(trust("acme"));
+    world.outcome(change(RegistryChange::Add(release("1.0.0", b"one"))));
+
+    let other = world.denied(offer("1.0.0"));
+    assert!(other.contains("which is another component"), "{other}");
 }
 
 #[test]
 fn only_activated_version_blocks_downgrades() {
-    for (level, is_old) in [(FEATURE_LEVEL_REGISTRY, true), (FEATURE_LEVEL_CAPABILITIES, false)] {
-        let mut world = world_at(level);
-        world.outcome(trust("acme"));
-        world.outcome(offer("1.0.0"));
-        world.outcome(advance(1, 1));
-        let SystemCommand::OfferPolicy(mut on_trial) = offer("2.0.0") else {
-            unreachable!("an activation")
-        };
-        on_trial.plan.stages.push(Stage { share_ppm: 0, span_ms: 1000 });
-        let on_trial = SystemCommand::OfferPolicy(on_trial);
-        assert_eq!(world.outcome(on_trial.clone()), Outcome::Offered(PolicyEpoch(2)));
-        let (slot, reason) = (SLOT_BALANCER.to_owned(), "3 traps".to_owned());
-        let revert = crate::Revert { slot, epoch: PolicyEpoch(2), reason, automatic: true };
-        world.outcome(SystemCommand::RevertPolicy(revert));
-        let fixed = world.outcome(offer("1.0.1"));
-        assert_eq!(matches!(fixed, Outcome::Rejected(_)), is_old, "{fixed:?} at level {level}");
-        if !is_old {
-            world.outcome(advance(3, 1));
-            assert_eq!(world.outcome(on_trial), Outcome::Offered(PolicyEpoch(4)));
-            world.outcome(advance(4, 1));
-            let older = world.denied(offer("1.0.2"));
-            assert!(older.contains("older than 2.0.0"), "{older}");
-        }
-    }
+    let mut world = World::new();
+    roll_back_trial(&mut world);
+    let fixed = world.outcome(offer("1.0.1"));
+    assert!(matches!(fixed, Outcome::Activated(..)), "{fixed:?}");
+
+    world.outcome(advance(3, 1));
+    assert_eq!(world.outcome(trial("2.0.0")), Outcome::Offered(PolicyEpoch(4)));
+    world.outcome(advance(4, 1));
+    let older = world.denied(offer("1.0.2"));
+    assert!(older.contains("older than 2.0.0"), "{older}");
 }
 
 #[test]
 fn audit_log_keeps_newest_operations_and_denials() {
-    let mut world = world();
+    let mut world = World::new();
     world.outcome(SystemCommand::SeedMembers([1, 2, 3].map(member).into()));
     world.outcome(SystemCommand::AdmitMember(member(4)));
     world.outcome(SystemCommand::RemoveMember(quorate_types::NodeId(4)));
@@ -188,33 +171,16 @@ fn audit_log_keeps_newest_operations_and_denials() {
 
 #[test]
 fn each_rollout_stage_is_audited_once() {
-    for (level, expected) in [
-        (FEATURE_LEVEL_CAPABILITIES, &["apply policy"][..]),
-        (
-            FEATURE_LEVEL_STAGE_AUDIT,
-            &["(e1) in slot balancer: kept", "(e1) in slot balancer: activated", "apply policy"],
-        ),
-    ] {
-        let mut world = world_at(level);
-        world.outcome(trust("acme"));
-        let SystemCommand::OfferPolicy(mut offer) = offer("1.0.0") else {
-            unreachable!("an activation")
-        };
-        offer.plan.stages.push(Stage { share_ppm: 0, span_ms: 1000 });
-        world.outcome(SystemCommand::OfferPolicy(offer));
-        for stage in [1, 1, 2] {
-            world.outcome(advance(1, stage));
-        }
-        for (entry, words) in world.ledger.audit(9).iter().zip(expected) {
-            assert!(format!("{} {}", entry.act, entry.subject).contains(words), "{entry:?}");
-        }
-    }
-}
-
-#[test]
-fn nothing_is_audited_below_feature_level() {
     let mut world = World::new();
-    world.outcome(SystemCommand::SeedMembers([1, 2, 3].map(member).into()));
-    world.outcome(SystemCommand::AdmitMember(member(4)));
-    assert_eq!(world.ledger.audit(9), []);
+    world.outcome(trust("acme"));
+    world.outcome(trial("1.0.0"));
+    for stage in [1, 1, 2] {
+        world.outcome(advance(1, stage));
+    }
+
+    let expected =
+        ["(e1) in slot balancer: kept", "(e1) in slot balancer: activated", "apply policy"];
+    for (entry, words) in world.ledger.audit(9).iter().zip(expected) {
+        assert!(format!("{} {}", entry.act, entry.subject).contains(words), "{entry:?}");
+    }
 }

@@ -3,28 +3,46 @@
 use std::time::Duration;
 
 use quorate_types::agent::AgentQuery;
-use quorate_types::feature_level::{FEATURE_LEVEL_REGISTRY, FEATURE_LEVEL_SLOTS};
 use quorate_types::{
-    Digest, EventKind, Faults, Incarnation, NodeId, PolicyEpoch, RequestError, TaskState,
+    AgentId, EventKind, Faults, Incarnation, NodeId, PolicyEpoch, RequestError, TaskId, TaskState,
 };
 
 use crate::limits::Limits;
-use crate::tests::fixture::{N1, World, agent, complete, member, states, task, worker};
+use crate::tests::fixture::{
+    N1, World, agent, complete, immediate_offer, member, policy, registration, states, task, worker,
+};
 use crate::{
-    Activate, AdoptedStatus, AgentAdoption, AgentMove, ApplyError, Command,
-    FEATURE_LEVEL_CAPABILITIES, Ledger, NodeDown, NodeUp, Outcome, RetireAgent, SetCapabilities,
-    ShardCommand, SystemCommand,
+    Activate, AdoptedStatus, AgentAdoption, AgentMove, ApplyError, Command, Ledger, NodeDown,
+    NodeUp, Outcome, RetireAgent, SetCapabilities, ShardCommand, SystemCommand,
 };
 
 const N2: NodeId = NodeId(2);
 
-fn down(node: NodeId, incarnation: Incarnation) -> SystemCommand {
+pub(in crate::tests) fn down(node: NodeId, incarnation: Incarnation) -> SystemCommand {
     SystemCommand::NodeDown(NodeDown { node, incarnation, reason: "refused".to_owned() })
 }
 
-fn restart(node: NodeId) -> SystemCommand {
+pub(in crate::tests) fn restart(node: NodeId) -> SystemCommand {
     let name = format!("node-{}", node.0);
     SystemCommand::NodeUp(NodeUp { node, name, api: None, shards: 1, boot: 2 })
+}
+
+/// Ends the node of an external worker that holds a lease. Returns the worker and its task too.
+pub(in crate::tests) fn end_node_of_worker(
+    mut world: World,
+    end: SystemCommand,
+) -> (World, AgentId, TaskId) {
+    world.apply(SystemCommand::SeedMembers(vec![member(1), member(2)]));
+    world.start(N1, 1);
+    let external = world.register(worker("w"));
+    world.adopt();
+    let id = world.submit(task(&["work"]));
+    world.assign(id, external);
+
+    world.apply(end);
+    world.adopt();
+    world.restart();
+    (world, external.0, id)
 }
 
 #[test]
@@ -39,30 +57,19 @@ fn restart_increments_incarnation_but_duplicate_does_not() {
 }
 
 #[test]
-fn external_worker_outlives_its_node_from_level_17() {
-    for (level, outlives) in [(16, false), (17, true)] {
-        for end in [down(N1, Incarnation(1)), restart(N1), SystemCommand::RemoveMember(N1)] {
-            let mut world = World::new();
-            world.apply(SystemCommand::RaiseFeatureLevel(level));
-            world.apply(SystemCommand::SeedMembers(vec![member(1), member(2)]));
-            world.start(N1, 1);
-            let external = world.register(worker("w"));
-            world.adopt();
-            let id = world.submit(task(&["work"]));
-            world.assign(id, external);
-            world.apply(end.clone());
-            world.adopt();
-            world.restart();
-            let record = world.ledger.agent(external.0).expect("a record");
-            assert_eq!(world.ledger.is_detached(record), outlives, "{end:?}");
-            assert_eq!(world.state(id) == TaskState::Leased, outlives, "{end:?}");
-        }
+fn external_worker_outlives_its_node() {
+    for end in [down(N1, Incarnation(1)), restart(N1), SystemCommand::RemoveMember(N1)] {
+        let (world, external, id) = end_node_of_worker(World::new(), end.clone());
+
+        let record = world.ledger.agent(external).expect("a record");
+        assert!(world.ledger.is_detached(record), "{end:?}");
+        assert_eq!(world.state(id), TaskState::Leased, "{end:?}");
     }
 }
 
 #[test]
 fn only_a_detached_worker_moves_and_only_to_a_node_that_is_up() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     world.start(N2, 1);
     let (agent, incarnation) = world.register(worker("w"));
     let moves = |world: &mut World, incarnation, node| {
@@ -125,7 +132,7 @@ fn restart_retires_previous_agents() {
     world.assign(id, old);
     let second = world.start(N1, 2);
     assert!(world.ledger.agent(old.0).is_some_and(|agent| agent.retired.is_some()));
-    let late = world.refusal(SystemCommand::RegisterAgent(agent("a", N1, first, &[])));
+    let late = world.refusal(registration(agent("a", N1, first, &[])));
     assert!(matches!(late, RequestError::Conflict(_)), "{late}");
     let late = world.refusal(down(N1, first));
     assert!(
@@ -141,13 +148,13 @@ fn restart_retires_previous_agents() {
 #[test]
 fn agent_cannot_register_on_down_or_unknown_node() {
     let mut world = World::new();
-    let unknown = world.refusal(SystemCommand::RegisterAgent(agent("a", N1, Incarnation(1), &[])));
+    let unknown = world.refusal(registration(agent("a", N1, Incarnation(1), &[])));
     assert!(matches!(unknown, RequestError::NotFound(_)), "{unknown}");
     let up = world.start(N1, 1);
     world.apply(down(N1, up));
-    let fenced = world.refusal(SystemCommand::RegisterAgent(agent("a", N1, up, &[])));
+    let fenced = world.refusal(registration(agent("a", N1, up, &[])));
     assert!(matches!(fenced, RequestError::Conflict(_)), "{fenced}");
-    let future = world.refusal(SystemCommand::RegisterAgent(agent("a", N1, Incarnation(9), &[])));
+    let future = world.refusal(registration(agent("a", N1, Incarnation(9), &[])));
     assert!(matches!(future, RequestError::Conflict(_)), "{future}");
 }
 
@@ -160,9 +167,13 @@ fn capability_change_keeps_leases() {
     let can = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
     let set = |incarnation, names: &[&str]| {
         let capabilities = can(names);
-        SystemCommand::SetCapabilities(SetCapabilities { agent: id, incarnation, capabilities })
+        SystemCommand::SetCapabilities(SetCapabilities {
+            agent: id,
+            incarnation,
+            capabilities,
+            version: None,
+        })
     };
-    world.outcome(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CAPABILITIES));
     let events = world.apply(set(incarnation, &["fill"])).events;
     assert!(
         matches!(&events[..], [EventKind::AgentUp { agent, .. }] if *agent == id),
@@ -188,7 +199,7 @@ fn longest_retired_agent_is_evicted_at_limit() {
     world.adopt();
     let id = world.submit(task(&[]));
     world.assign(id, b);
-    let full = world.refusal(SystemCommand::RegisterAgent(named("c")));
+    let full = world.refusal(registration(named("c")));
     assert!(matches!(full, RequestError::Busy { .. }), "{full}");
     for (agent, incarnation) in [b, a] {
         world.wait(Duration::from_secs(1));
@@ -209,27 +220,16 @@ fn longest_retired_agent_is_evicted_at_limit() {
 #[test]
 fn slot_count_is_limited() {
     let mut world = World::new();
-    let policy = |slot: String| {
-        SystemCommand::ActivatePolicy(Activate {
-            slot,
-            name: "native".to_owned(),
-            digest: Digest::default(),
-            world: "quorate:balancer@0.1.0".to_owned(),
-            config: bytes::Bytes::new(),
-            rules: Default::default(),
-        })
-    };
-    let mut taken = 0;
-    for (level, most) in [(FEATURE_LEVEL_REGISTRY, 64), (FEATURE_LEVEL_SLOTS, 1024)] {
-        world.apply(SystemCommand::RaiseFeatureLevel(level));
-        for n in taken..most {
-            let activated = world.outcome(policy(format!("slot-{n}")));
-            assert!(matches!(activated, Outcome::Activated(PolicyEpoch(1), _)), "{activated:?}");
-        }
-        let full = world.refusal(policy("one more".to_owned()));
-        assert!(matches!(full, RequestError::Invalid(_)), "{full}");
-        taken = most;
-    }
+    let offer = |slot: String| immediate_offer(Activate { slot, ..policy("native") });
+    let mut number = 0;
+    world.repeat(1024, |world| {
+        number += 1;
+        let activated = world.outcome(offer(format!("slot-{number}")));
+        assert!(matches!(activated, Outcome::Activated(PolicyEpoch(1), _)), "{activated:?}");
+    });
+
+    let full = world.refusal(offer("one more".to_owned()));
+    assert!(matches!(full, RequestError::Invalid(_)), "{full}");
 }
 
 #[test]

@@ -5,13 +5,13 @@ use quorate_types::deployment::{DeploymentName, DeploymentSpec};
 use quorate_types::restriction::Restriction;
 use quorate_types::{AgentSpec, Digest, Faults, NodeId, RequestError};
 
-use crate::tests::fixture::{N1, World, joiner, member, worker};
+use crate::tests::fixture::{N1, World, joiner, member, registration, worker};
 use crate::{ClusterCommand, DeploymentCommand, Ledger, NewDeployment, Outcome, SystemCommand};
 
 const N2: NodeId = NodeId(2);
 
 fn with_worker() -> World {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     world.apply(SystemCommand::SeedMembers(vec![member(1)]));
     world.apply(SystemCommand::Cluster(ClusterCommand::AdmitWorker(member(2))));
     world
@@ -87,10 +87,7 @@ fn restriction_only_narrows_and_retires_the_agents_that_it_excludes() {
     let is_retired =
         agents.map(|agent| world.views().agent(agent).expect("listed").retired.is_some());
     assert_eq!(is_retired, [false, true]);
-    assert!(matches!(
-        world.refusal(SystemCommand::RegisterAgent(spec("b"))),
-        RequestError::Denied(_)
-    ));
+    assert!(matches!(world.refusal(registration(spec("b"))), RequestError::Denied(_)));
     for wider in [restrict(N2, &[]), restrict(N2, &["a", "c"]), restrict(N1, &["a"])] {
         assert!(matches!(world.refusal(wider), RequestError::Conflict(_)));
     }

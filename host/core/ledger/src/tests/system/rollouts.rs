@@ -2,35 +2,23 @@
 
 use std::time::Duration;
 
-use quorate_types::feature_level::FEATURE_LEVEL_POLICY_RULES;
 use quorate_types::policy_rules::PolicyRules;
 use quorate_types::policy_slot::OnError;
 use quorate_types::rollout::{Limits, Plan, RolloutEvent, Stage};
 use quorate_types::{Digest, EventKind, Faults, PolicyEpoch, RequestError};
 
-use crate::tests::fixture::{World, activation};
-use crate::{
-    Advance, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_ROLLOUTS, Ledger, Offer, Outcome, Revert,
-    SLOT_BALANCER, SlotHistory, SystemCommand,
-};
-
-fn world() -> World {
-    let mut world = World::new();
-    world.outcome(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_ROLLOUTS));
-    world
-}
+use crate::tests::fixture::{World, policy};
+use crate::{Advance, Ledger, Offer, Outcome, Revert, SLOT_BALANCER, SlotHistory, SystemCommand};
 
 fn offer(name: &str, shares_ppm: &[u32]) -> SystemCommand {
-    let SystemCommand::ActivatePolicy(activate) = activation(name) else {
-        unreachable!("an activation")
-    };
+    let activate = policy(name);
     let stage = |share_ppm: &u32| Stage { share_ppm: *share_ppm, span_ms: 1000 };
     let stages = shares_ppm.iter().map(stage).collect();
     let plan = Plan { stages, soak_ms: 1000, limits: Limits::default() };
     SystemCommand::OfferPolicy(Offer { activate, plan, origin: None })
 }
 
-pub(super) fn advance(epoch: u64, stage: u32) -> SystemCommand {
+pub(in crate::tests) fn advance(epoch: u64, stage: u32) -> SystemCommand {
     let (slot, epoch) = (SLOT_BALANCER.to_owned(), PolicyEpoch(epoch));
     SystemCommand::AdvancePolicy(Advance { slot, epoch, stage })
 }
@@ -62,7 +50,7 @@ impl World {
     }
 }
 
-fn offer_with(name: &str, rules: PolicyRules) -> SystemCommand {
+pub(in crate::tests) fn offer_with(name: &str, rules: PolicyRules) -> SystemCommand {
     let SystemCommand::OfferPolicy(mut new) = offer(name, &[]) else { unreachable!("an offer") };
     new.activate.rules = rules;
     new.plan.soak_ms = 0;
@@ -71,13 +59,8 @@ fn offer_with(name: &str, rules: PolicyRules) -> SystemCommand {
 
 #[test]
 fn rules_are_part_of_a_version_and_return_with_a_rollback() {
-    let mut world = world();
+    let mut world = World::new();
     let rejecting = PolicyRules::new(OnError::Reject, Some(50_000));
-    let entry = crate::Command::from(offer_with("model", rejecting)).encode(world.now);
-    let early = world.ledger.clone().apply(quorate_types::Index(100), &entry);
-    assert!(matches!(early, Err(crate::ApplyError::Early { .. })), "{early:?}");
-
-    world.outcome(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_POLICY_RULES));
     assert_eq!(world.epoch_of(offer_with("model", rejecting)), PolicyEpoch(1));
     assert_eq!(world.epoch_of(offer_with("model", rejecting)), PolicyEpoch(1));
     assert_eq!(world.epoch_of(offer_with("model", PolicyRules::default())), PolicyEpoch(2));
@@ -88,7 +71,7 @@ fn rules_are_part_of_a_version_and_return_with_a_rollback() {
 
 #[test]
 fn rollout_advances_through_stages_to_activation() {
-    let mut world = world();
+    let mut world = World::new();
     assert_eq!(world.activate("old"), PolicyEpoch(1));
     assert_eq!(world.outcome(offer("new", &[0, 50_000])), Outcome::Offered(PolicyEpoch(2)));
     assert_eq!(world.in_slot(), ("old".to_owned(), 1), "the new version only shadows");
@@ -110,6 +93,7 @@ fn rollout_advances_through_stages_to_activation() {
     assert_eq!(
         reported,
         [
+            (RolloutEvent::Activated, 1, ""),
             (RolloutEvent::OnTrial, 2, "shadow"),
             (RolloutEvent::OnTrial, 2, "5%"),
             (RolloutEvent::Activated, 2, ""),
@@ -125,7 +109,7 @@ fn rollout_advances_through_stages_to_activation() {
 
 #[test]
 fn rolled_back_epoch_is_never_reused() {
-    let mut world = world();
+    let mut world = World::new();
     world.activate("old");
     world.outcome(offer("bad", &[1_000_000]));
     let error = world.refusal(offer("other", &[]));
@@ -146,7 +130,7 @@ fn rolled_back_epoch_is_never_reused() {
     let error = world.refusal(revert(4, false));
     assert!(error.to_string().contains("slot `balancer` has no previous policy"));
     let steps = world.steps();
-    assert_eq!(steps[1], (RolloutEvent::RolledBack, 2, "3 traps".to_owned()));
+    assert_eq!(steps[2], (RolloutEvent::RolledBack, 2, "3 traps".to_owned()));
     assert_eq!(
         steps.last(),
         Some(&(RolloutEvent::Activated, 4, "in the place of `worse`".to_owned()))
@@ -155,7 +139,7 @@ fn rolled_back_epoch_is_never_reused() {
 
 #[test]
 fn first_policy_rolls_back_to_native_default() {
-    let mut world = world();
+    let mut world = World::new();
     world.outcome(offer("first", &[]));
     let component = Digest::of(b"first");
     assert!(world.ledger.refers_to(&component));
@@ -167,7 +151,7 @@ fn first_policy_rolls_back_to_native_default() {
 
 #[test]
 fn offer_is_idempotent_and_rollback_skips_unproven_version() {
-    let mut world = world();
+    let mut world = World::new();
     world.activate("good");
     for _attempt in 0..2 {
         assert_eq!(world.outcome(offer("new", &[0])), Outcome::Offered(PolicyEpoch(2)));
@@ -183,7 +167,7 @@ fn offer_is_idempotent_and_rollback_skips_unproven_version() {
 
 #[test]
 fn history_keeps_newest_entries() {
-    let mut world = world();
+    let mut world = World::new();
     for round in 0..100 {
         world.outcome(offer(&format!("policy-{}", round % 2), &[]));
     }
@@ -191,28 +175,30 @@ fn history_keeps_newest_entries() {
     assert_eq!((steps.len(), steps.last().map(|turn| turn.1)), (64, Some(100)));
 }
 
+/// Rolls back three versions, and then overflows the history. Returns the rollbacks that it keeps.
+pub(in crate::tests) fn rollbacks_in_full_history(mut world: World) -> usize {
+    world.activate("good");
+    for epoch in [2, 4, 6] {
+        assert_eq!(world.epoch_of(offer("bad", &[])), PolicyEpoch(epoch));
+        world.outcome(revert(epoch, true));
+    }
+    for round in 0..100 {
+        world.outcome(offer(&format!("policy-{}", round % 2), &[]));
+    }
+
+    let steps = world.steps();
+    assert_eq!(steps.len(), 64);
+    steps.iter().filter(|(turn, ..)| *turn == RolloutEvent::RolledBack).count()
+}
+
 #[test]
 fn rollbacks_stay_in_history_longer() {
-    for (level, known) in [(FEATURE_LEVEL_ROLLOUTS, 0), (FEATURE_LEVEL_CAPABILITIES, 3)] {
-        let mut world = World::new();
-        world.outcome(SystemCommand::RaiseFeatureLevel(level));
-        world.activate("good");
-        for epoch in [2, 4, 6] {
-            assert_eq!(world.epoch_of(offer("bad", &[])), PolicyEpoch(epoch));
-            world.outcome(revert(epoch, true));
-        }
-        for round in 0..100 {
-            world.outcome(offer(&format!("policy-{}", round % 2), &[]));
-        }
-        let steps = world.steps();
-        let rollbacks = steps.iter().filter(|(turn, ..)| *turn == RolloutEvent::RolledBack).count();
-        assert_eq!((steps.len(), rollbacks), (64, known), "at level {level}");
-    }
+    assert_eq!(rollbacks_in_full_history(World::new()), 3);
 }
 
 #[test]
 fn invalid_plan_is_rejected() {
-    let mut world = world();
+    let mut world = World::new();
     for shares in [&[1_000_001][..], &[0; 17]] {
         assert!(matches!(world.refusal(offer("new", shares)), RequestError::Invalid(_)));
     }

@@ -4,6 +4,7 @@ use quorate_types::access::{AccessChange, NewInvitation};
 use quorate_types::rotation::{Phase, RotationStep, SecretId};
 use quorate_types::{Digest, NodeId};
 
+use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
 use crate::tests::fixture::{World, joiner, member};
 use crate::{ClusterCommand, GenerationReset, Outcome, SystemCommand};
 
@@ -28,7 +29,7 @@ fn state(world: &World) -> (Phase, Vec<u64>) {
 
 #[test]
 fn phases_follow_each_other_and_repeats_change_nothing() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     world.apply(start(1, 2));
     for refused in [start(1, 3), enter(3, Phase::Issue), enter(2, Phase::Retire)] {
         world.refusal(refused);
@@ -46,7 +47,7 @@ fn phases_follow_each_other_and_repeats_change_nothing() {
 
 #[test]
 fn retired_secret_never_becomes_valid_again() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     rotate(&mut world, 1, 2);
     world.apply(start(2, 3));
     world.apply(enter(3, Phase::Abort));
@@ -62,7 +63,7 @@ fn retired_secret_never_becomes_valid_again() {
 
 #[test]
 fn last_phase_ends_open_invitations() {
-    let (mut world, hash) = (World::newest(), Digest::of(b"invitation"));
+    let (mut world, hash) = (World::with_node(), Digest::of(b"invitation"));
     world.apply(SystemCommand::SeedMembers(vec![member(1)]));
     let invite = AccessChange::InviteWorkers(NewInvitation { hash, uses: 9, ttl_ms: 60_000 });
     world.apply(SystemCommand::Cluster(ClusterCommand::ChangeAccess(invite)));
@@ -76,10 +77,15 @@ fn last_phase_ends_open_invitations() {
 
 #[test]
 fn restore_forgets_the_rotation() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     world.apply(start(1, 2));
     let (members, reason) = (vec![member(1)], "restored".to_owned());
-    let reset = GenerationReset { members, max_node_id: NodeId(1), reason, feature_level: 26 };
+    let reset = GenerationReset {
+        members,
+        max_node_id: NodeId(1),
+        reason,
+        feature_level: FEATURE_LEVEL_SUPPORTED,
+    };
     let last = world.ledger.index();
     assert_eq!(world.ledger.reset_generation(last, &reset).rotation(), None);
 }

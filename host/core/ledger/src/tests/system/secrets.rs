@@ -8,13 +8,12 @@ use quorate_types::{Digest, Faults, Index, RequestError};
 
 use crate::tests::fixture::{World, member};
 use crate::{
-    ApplyError, ClusterCommand, Command, DeploymentCommand, FEATURE_LEVEL_SECRETS, Ledger,
-    NewDeployment, Outcome, SystemCommand,
+    ClusterCommand, Command, DeploymentCommand, Ledger, NewDeployment, Outcome, SystemCommand,
 };
 
 const CIPHERTEXT: &[u8] = b"the encrypted bytes";
 
-fn id(name: &str) -> ScopedName {
+pub(in crate::tests) fn id(name: &str) -> ScopedName {
     ScopedName::new("default", name)
 }
 
@@ -22,7 +21,7 @@ fn value(version: u8) -> EncryptedSecret {
     EncryptedSecret { key_id: 7, nonce: [version; 24], ciphertext: CIPHERTEXT.into() }
 }
 
-fn set(name: &str, version: u8) -> SystemCommand {
+pub(in crate::tests) fn set(name: &str, version: u8) -> SystemCommand {
     SystemCommand::SetSecret(id(name), value(version))
 }
 
@@ -32,7 +31,7 @@ fn reencrypt(name: &str, version: u8) -> SystemCommand {
     SystemCommand::ReencryptSecrets(vec![crate::Reencrypted { id: id(name), replaces, value }])
 }
 
-fn deploy_spec(name: &str, spec: DeploymentSpec) -> SystemCommand {
+pub(in crate::tests) fn deploy_spec(name: &str, spec: DeploymentSpec) -> SystemCommand {
     let (id, plugin) = (DeploymentName::new("default", name), name.to_owned());
     let new = NewDeployment {
         id,
@@ -45,32 +44,15 @@ fn deploy_spec(name: &str, spec: DeploymentSpec) -> SystemCommand {
     SystemCommand::Deployment(DeploymentCommand::Deploy(Box::new(new)))
 }
 
-fn deploy(name: &str, secrets: &[&str]) -> SystemCommand {
+pub(in crate::tests) fn deploy(name: &str, secrets: &[&str]) -> SystemCommand {
     let mut spec = DeploymentSpec::default();
     spec.secrets = secrets.iter().copied().map(str::to_owned).collect();
     deploy_spec(name, spec)
 }
 
 #[test]
-fn secrets_and_settings_wait_for_their_feature_level() {
-    let mut spec = DeploymentSpec::default();
-    spec.env.insert("MODEL".to_owned(), "small".to_owned());
-    let remove = SystemCommand::RemoveSecret(id("KEY"));
-    let commands = [set("KEY", 1), deploy("a", &["KEY"]), deploy_spec("a", spec), remove];
-    let mut world = World::new();
-    world.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SECRETS - 1));
-    assert_eq!(world.outcome(deploy("a", &[])), Outcome::Done);
-    for command in commands.clone() {
-        let early = world.ledger.apply(Index(99), &Command::from(command).encode(world.now));
-        assert_eq!(early, Err(ApplyError::Early { level: 19, agreed: 18 }));
-    }
-    world.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SECRETS));
-    commands.into_iter().for_each(|command| assert_eq!(world.outcome(command), Outcome::Done));
-}
-
-#[test]
 fn every_secret_that_a_deployment_names_exists() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     world.apply(SystemCommand::SeedMembers(vec![member(1)]));
     world.apply(SystemCommand::SetSecret(ScopedName::new("other", "KEY"), value(1)));
     let missing = world.refusal(deploy("a", &["KEY"])).to_string();
@@ -93,7 +75,7 @@ fn every_secret_that_a_deployment_names_exists() {
 
 #[test]
 fn new_value_revises_only_the_deployments_that_name_the_secret() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     for command in [set("KEY", 1), deploy("a", &["KEY"]), deploy("b", &[])] {
         world.apply(command);
     }
@@ -116,7 +98,7 @@ fn new_value_revises_only_the_deployments_that_name_the_secret() {
 
 #[test]
 fn reencryption_never_undoes_a_later_change() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     for command in [set("KEY", 1), set("KEY", 2), reencrypt("KEY", 1), reencrypt("GONE", 1)] {
         world.apply(command);
     }
@@ -128,7 +110,7 @@ fn reencryption_never_undoes_a_later_change() {
 #[test]
 fn digest_depends_on_the_value_of_a_secret() {
     let [first, second] = [1, 2].map(|version| {
-        let mut world = World::newest();
+        let mut world = World::with_node();
         world.apply(set("KEY", version));
         world.ledger.digest()
     });
@@ -137,7 +119,7 @@ fn digest_depends_on_the_value_of_a_secret() {
 
 #[test]
 fn full_list_of_secrets_accepts_only_new_values() {
-    let mut ledger = World::newest().ledger;
+    let mut ledger = World::with_node().ledger;
     let mut apply = |name: &str| {
         let entry = Command::from(set(name, 1)).encode(quorate_types::Time::ZERO);
         ledger.apply(Index(ledger.index().0 + 1), &entry).expect("a known entry").outcome
@@ -150,7 +132,7 @@ fn full_list_of_secrets_accepts_only_new_values() {
 #[test]
 fn worker_node_gets_no_ciphertext_and_has_the_same_digest() {
     let has_ciphertext = |bytes: &[u8]| bytes.windows(CIPHERTEXT.len()).any(|it| it == CIPHERTEXT);
-    let mut world = World::newest();
+    let mut world = World::with_node();
     world.apply(SystemCommand::SeedMembers(vec![member(1)]));
     world.apply(SystemCommand::Cluster(ClusterCommand::AdmitWorker(member(2))));
     world.apply(set("OLD", 1));

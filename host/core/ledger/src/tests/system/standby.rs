@@ -54,7 +54,7 @@ fn write(world: &mut World, (agent, incarnation): Id) -> Result<(), RequestError
 
 #[test]
 fn silent_worker_is_down_until_revived_and_removed_after_a_day() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     let silent = world.wait(Duration::from_secs(60)).register(worker("w"));
     world.adopt();
     let id = world.submit(task(&["work"]));
@@ -81,7 +81,7 @@ fn silent_worker_is_down_until_revived_and_removed_after_a_day() {
 
 #[test]
 fn promotion_moves_role_work_and_keys_and_fences_the_primary() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     let hosted = |name, capability, plugin: &str, primary: Option<&str>| {
         let spec = agent(name, N1, Incarnation(1), &[capability]);
         SystemCommand::Register(Registration {
@@ -134,7 +134,7 @@ fn promotion_moves_role_work_and_keys_and_fences_the_primary() {
 
 #[test]
 fn entry_that_loses_the_primary_promotes_a_standby() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     let node_incarnation = world.start(NodeId(2), 1);
     let first = world.register(agent("a", NodeId(2), node_incarnation, &["work"]));
     let second = registered(&mut world, standby(worker("b"), "a"));
@@ -176,7 +176,7 @@ fn entry_that_loses_the_primary_promotes_a_standby() {
 
 #[test]
 fn cycles_and_unknown_primaries_are_refused_by_name() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     for name in ["a", "x"] {
         world.register(worker(name));
     }
@@ -201,22 +201,4 @@ fn cycles_and_unknown_primaries_are_refused_by_name() {
     }
     let left = world.register(worker("c"));
     assert_eq!(statuses(&mut world, [left]), [Up], "a standby that was never promoted may leave");
-}
-
-#[test]
-fn nothing_new_is_stored_below_level_11() {
-    let mut world = World::new();
-    world.apply(SystemCommand::RaiseFeatureLevel(10));
-    let first = world.with_agent(&["work"]);
-    let id = world.submit(task(&["work"]));
-    world.assign(id, first);
-    world.start(N1, 2);
-    assert!(
-        world.pending_adoptions().into_iter().all(|one| crate::Command::from(one).level() == 1)
-    );
-    world.adopt();
-    let snapshot = world.ledger.snapshot();
-    for field in ["recovery", "role", "plugin", "standby", "Node", "recorded"] {
-        assert!(!snapshot.windows(field.len()).any(|part| part == field.as_bytes()), "{field}");
-    }
 }

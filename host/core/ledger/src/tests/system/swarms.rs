@@ -7,6 +7,7 @@ use quorate_types::rng::Rng;
 use quorate_types::swarm::{SWARMS_MAX, SWARMS_PER_AGENT_MAX, SwarmChange};
 use quorate_types::{AgentId, AgentSpec, Incarnation, NodeId, RequestError, Token};
 
+use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
 use crate::tests::fixture::{N1, World, agent, member, worker};
 use crate::{ClusterCommand, GenerationReset, NodeDown, Outcome, RetireAgent, SystemCommand};
 
@@ -56,7 +57,7 @@ fn leader(world: &World) -> Option<(String, Token)> {
 
 #[test]
 fn joined_swarms_outlive_a_registration_and_declared_ones_do_not() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     register(&mut world, worker("w"), &["declared"]);
     assert_eq!(world.outcome(change(true, "joined", &["w", "a1", "1"])), Outcome::Done);
     let id = register(&mut world, worker("w"), &[]);
@@ -72,7 +73,7 @@ fn joined_swarms_outlive_a_registration_and_declared_ones_do_not() {
 
 #[test]
 fn invalid_change_has_no_effect() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     register(&mut world, worker("a2"), &[]);
     register(&mut world, worker("other"), &[]);
     let foreign = AgentSpec { namespace: "theirs".to_owned(), ..worker("foreign") };
@@ -93,7 +94,7 @@ fn invalid_change_has_no_effect() {
 
 #[test]
 fn swarms_are_limited_per_cluster_and_per_agent() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     for number in 0..SWARMS_MAX / SWARMS_PER_AGENT_MAX {
         let names: Vec<_> = (0..SWARMS_PER_AGENT_MAX).map(|n| format!("{number}-{n}")).collect();
         let outcome = world.outcome(registration(worker(&format!("w{number}")), &names));
@@ -110,7 +111,7 @@ fn swarms_are_limited_per_cluster_and_per_agent() {
 
 #[test]
 fn entry_that_ends_a_leader_elects_the_next() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     let node = world.start(N2, 1);
     register(&mut world, agent("hosted", N2, node, &["work"]), &["s"]);
     let [one, two] = ["one", "two"].map(|name| register(&mut world, worker(name), &["s"]));
@@ -150,7 +151,7 @@ fn entry_that_ends_a_leader_elects_the_next() {
         members: vec![member(1)],
         max_node_id: N2,
         reason: "restored".to_owned(),
-        feature_level: 26,
+        feature_level: FEATURE_LEVEL_SUPPORTED,
     };
     let restored = world.ledger.clone().reset_generation(world.ledger.index(), &reset);
     assert!(restored.swarm_leader("default", "s").is_none());
@@ -158,7 +159,7 @@ fn entry_that_ends_a_leader_elects_the_next() {
 
 #[test]
 fn drained_node_leads_only_if_no_other_can() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     world.apply(SystemCommand::SeedMembers(vec![member(1), member(2)]));
     let node = world.start(N2, 1);
     register(&mut world, agent("drained", N2, node, &["work"]), &["s"]);
@@ -174,7 +175,7 @@ fn drained_node_leads_only_if_no_other_can() {
 
 #[test]
 fn random_changes_keep_one_live_leader_with_growing_tokens() {
-    let (mut world, mut rng) = (World::newest(), Rng::new(7));
+    let (mut world, mut rng) = (World::with_node(), Rng::new(7));
     let (mut ids, mut last) = (BTreeMap::new(), None::<(Id, Token)>);
     for _step in 0..3_000 {
         let name = format!("w{}", rng.below(100));

@@ -10,8 +10,8 @@ use quorate_types::task::LABEL_FAIRNESS_KEY;
 use super::*;
 use crate::{Command, Views};
 
-fn order(number: usize) -> TaskDefinition {
-    TaskDefinition { labels: [("order".to_owned(), number.to_string())].into(), ..task(&[]) }
+fn order(number: usize) -> TaskSpec {
+    TaskSpec { labels: [("order".to_owned(), number.to_string())].into(), ..task(&[]) }
 }
 
 fn query(label: &str) -> TaskQuery {
@@ -51,7 +51,7 @@ fn search_and_removal_open_only_the_pack_with_the_label() {
     let mut ids = Vec::new();
     for number in 0..1200 {
         // Two retentions make the packs share their blocks of ids.
-        let spec = TaskDefinition { retention_ms: 3_600_000 << (number % 2), ..order(number) };
+        let spec = TaskSpec { retention_ms: 3_600_000 << (number % 2), ..order(number) };
         ids.push(run(&mut world, worker, spec));
         if number % 50 == 49 {
             world.archive();
@@ -95,16 +95,16 @@ fn search_and_removal_open_only_the_pack_with_the_label() {
 
 #[test]
 fn every_kind_of_condition_finds_its_pack() {
-    let mut world = World::newest();
+    let mut world = World::with_node();
     let worker = world.with_agent(&["gpu", "chat"]);
     let mut by_queue = TaskQuery::default();
     by_queue.filter.queue = Some("mail".into());
     let cases = [
         (order(1), query("order")),
         (task(&["gpu"]), TaskQuery { capabilities: vec!["gpu".into()], ..TaskQuery::default() }),
-        (TaskDefinition { queue: "mail".into(), ..task(&[]) }, by_queue),
+        (TaskSpec { queue: "mail".into(), ..task(&[]) }, by_queue),
         (
-            TaskDefinition { fairness_key: Some("acme".into()), ..task(&[]) },
+            TaskSpec { fairness_key: Some("acme".into()), ..task(&[]) },
             query(&format!("{LABEL_FAIRNESS_KEY}=acme")),
         ),
         (task(&["chat"]).in_session("ada"), query(&format!("{LABEL_SESSION}=ada"))),
@@ -125,10 +125,11 @@ fn every_kind_of_condition_finds_its_pack() {
 fn pack_without_a_filter_is_always_read() {
     let (mut world, worker) = world();
     let old = run(&mut world, worker, order(1));
-    let ShardCommand::ArchiveWithFilter(pack, tasks, _filter) = world.pack().remove(0) else {
+    let ShardCommand::Archive(pack, tasks, _filter) = world.pack().remove(0) else {
         panic!("a new pack has a filter")
     };
-    world.apply(ShardCommand::Archive(pack, tasks));
+    // The state has such packs from before feature level 26.
+    world.apply(ShardCommand::Archive(pack, tasks, bytes::Bytes::new()));
     let new = run(&mut world, worker, order(1));
     world.archive();
 

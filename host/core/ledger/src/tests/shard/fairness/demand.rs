@@ -63,7 +63,7 @@ fn random_step(pool: &mut Pool, rng: &mut Rng, leases: &mut Vec<(TaskId, Token)>
         3..=6 => {
             let not_before = (rng.below(4) == 0).then(|| pool.world.now + 200 * MS);
             let key = pick(rng, &["", "a/1", "a/2", "b"]);
-            pool.world.submit(TaskDefinition { not_before, ..in_queue(queue, key) });
+            pool.world.submit(TaskSpec { not_before, ..in_queue(queue, key) });
         }
         7..=9 => leases.extend(pool.start()),
         10 | 11 => {

@@ -4,7 +4,7 @@ use quorate_types::queue::TaskQuery;
 use quorate_types::queue::TaskSearch;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::workflow::GraphTask;
-use quorate_types::{RequestError, Submission, TaskDefinition};
+use quorate_types::{RequestError, Submission, TaskSpec};
 
 use super::{Run, adds, awaits, child, spawn, step};
 use crate::tests::fixture::{complete, task, text};
@@ -83,7 +83,7 @@ fn retried_child_stays_until_its_parent_has_the_result() {
 fn archived_graph_deduplicates() {
     let mut run = Run::new();
     let graph = |name: &str| {
-        let spec = TaskDefinition { idempotency_key: Some("graph".into()), ..task(&["work"]) };
+        let spec = TaskSpec { idempotency_key: Some("graph".into()), ..task(&["work"]) };
         let submission = Submission::new(spec, (1, 1, 1));
         ShardCommand::SubmitGraph(vec![GraphTask {
             name: name.into(),
@@ -103,7 +103,7 @@ fn archived_graph_deduplicates() {
 fn graph_and_task_never_share_a_key() {
     let mut run = Run::new();
     let keyed = |key: &str| {
-        let spec = TaskDefinition { idempotency_key: Some(key.into()), ..task(&["work"]) };
+        let spec = TaskSpec { idempotency_key: Some(key.into()), ..task(&["work"]) };
         Submission::new(spec, (1, 1, 1))
     };
     let graph = |key| {
@@ -113,10 +113,6 @@ fn graph_and_task_never_share_a_key() {
     let Outcome::GraphSubmitted(first) = run.outcome(graph("graph")) else { panic!("no graph") };
     let single = run.try_submit(keyed("task")).expect("a task").id;
     let batch = || TaskBatch::group(vec![keyed("graph"), keyed("task")]);
-
-    // Entries of earlier feature levels keep their outcome.
-    let old = run.outcome(ShardCommand::SubmitBatches(batch()));
-    assert!(matches!(&old, Outcome::Submitted(each) if each.iter().all(Result::is_ok)), "{old:?}");
 
     let assert_conflicts = |run: &mut Run| {
         let outcome = run.outcome(ShardCommand::SubmitTasks(batch()));

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::workflow::{EntryContent, NewEntry, Signal};
-use quorate_types::{Digest, Payload, Submission, TaskDefinition, TaskId, TaskState};
+use quorate_types::{Digest, Payload, Submission, TaskId, TaskSpec, TaskState};
 
 use super::{Run, adds};
 use crate::tests::fixture::task;
@@ -24,8 +24,8 @@ fn refer(run: &mut Run, way: u8, value: Payload, nonce: u64) -> Option<TaskId> {
     let lease @ (id, token) = run.begin();
     let command = match way {
         0 => {
-            let spec = TaskDefinition { input: value, ..task(&["work"]) };
-            let submit = ShardCommand::Submit(vec![Submission::new(spec, (9, 9, nonce))]);
+            let spec = TaskSpec { input: value, ..task(&["work"]) };
+            let submit = ShardCommand::submit(vec![Submission::new(spec, (9, 9, nonce))]);
             let Outcome::Submitted(mut each) = run.outcome(submit) else { panic!("no answer") };
             return each.remove(0).ok().map(|submitted| submitted.id);
         }
@@ -34,7 +34,7 @@ fn refer(run: &mut Run, way: u8, value: Payload, nonce: u64) -> Option<TaskId> {
             ShardCommand::WriteJournal(adds(lease, [NewEntry::new("step".into(), step)]))
         }
         2 => ShardCommand::Signal(Signal { task: id, name: "go".into(), value }),
-        _ => ShardCommand::Complete { task: id, token, result: value },
+        _ => ShardCommand::CompleteOrDefer(id, token, value),
     };
 
     let is_refused = matches!(run.outcome(command), Outcome::Rejected(_));
@@ -70,7 +70,7 @@ proptest! {
     ) {
         let mut run = Run::new();
         run.set_quota(|quota| quota.stored.blob_bytes = Some(CAP));
-        run.submit(TaskDefinition { namespace: "other".into(), input: blob(99), ..task(&[]) });
+        run.submit(TaskSpec { namespace: "other".into(), input: blob(99), ..task(&[]) });
 
         let mut sizes = BTreeMap::new();
         for (nonce, (way, size)) in (0..).zip(steps) {

@@ -6,26 +6,26 @@ use quorate_types::doctor::FullStore;
 use quorate_types::rng::Rng;
 use quorate_types::service::{Consistency, Erasure, EventQuery, StateQuery, StreamId};
 use quorate_types::session::{EVENTS_MS_DEFAULT, Effects, SessionStatus};
-use quorate_types::task_event::{NewEvent, TaskEvent};
+use quorate_types::task_event::NewEvent;
 use quorate_types::{Digest, GroupId, Payload, RequestError, TaskState};
 
 use super::saves::save;
 use super::sessions::{session, turn};
 use super::*;
-use crate::{ColdRead, Command, Ledger, SessionRead, pack_mentions};
+use crate::{ColdRead, Command, EventPage, Ledger, MergedParts, SessionRead, pack_mentions};
 
-fn event(seq: u32, data: &str) -> NewEvent {
+pub(super) fn event(seq: u32, data: &str) -> NewEvent {
     NewEvent { seq, data: data.to_owned().into(), in_step: true }
 }
 
-fn query(name: &str, turn: Option<TaskId>, after: u64) -> EventQuery {
+pub(super) fn query(name: &str, turn: Option<TaskId>, after: u64) -> EventQuery {
     let stream = StreamId::Session(session(name));
     EventQuery { stream, turn, after, waits: false, consistency: Consistency::Stale }
 }
 
 impl Run {
     /// A completed turn that stores a value, and emits it.
-    fn chat(&mut self, name: &str, value: &str) -> TaskId {
+    pub(super) fn chat(&mut self, name: &str, value: &str) -> TaskId {
         let id = self.submit(turn(name));
         self.thaw_all();
         let lease = self.lease(id);
@@ -35,8 +35,13 @@ impl Run {
         id
     }
 
+    /// Stores packs as below feature level 28, where the whole state is in shared parts.
     pub(super) fn store_session_packs(&mut self) -> Vec<ShardCommand> {
-        let drafts = self.ledger.draft_session_packs(0).packs;
+        self.store_drafts(None)
+    }
+
+    pub(super) fn store_drafts(&mut self, merged: Option<&MergedParts>) -> Vec<ShardCommand> {
+        let drafts = self.ledger.draft_session_packs(0, merged).packs;
         self.packs.extend(drafts.iter().map(|it| (it.pack.digest, it.content.clone())));
         drafts.into_iter().map(|it| ShardCommand::AdoptSessionPack(it.pack)).collect()
     }
@@ -82,22 +87,7 @@ impl Run {
         values
     }
 
-    fn transcript(&self, mut query: EventQuery) -> Result<Vec<TaskEvent>, RequestError> {
-        let mut events = Vec::new();
-        loop {
-            let ledger = self.loaded(SessionRead::Events(query.clone()));
-            let page = ledger.events(&query, 1, |_task| None)?;
-            let Some(last) = page.last() else { return Ok(events) };
-            let has_ended = query.turn.is_some() && last.state.is_some();
-            query.after = last.offset;
-            events.extend(page);
-            if has_ended {
-                return Ok(events);
-            }
-        }
-    }
-
-    fn files_with(&self, marker: &str) -> usize {
+    pub(super) fn files_with(&self, marker: &str) -> usize {
         let files = self.ledger.session_packs().map(|pack| &self.packs[&pack]);
         files.filter(|file| file.windows(marker.len()).any(|it| it == marker.as_bytes())).count()
     }
@@ -159,7 +149,7 @@ fn turn_that_can_be_retried_keeps_its_state_and_events_in_memory() {
     run.chat("a", "before");
     let (id, token) = run.begin_turn("a");
     let write = adds((id, token), [save("0/1", Some(text("paid")))]);
-    run.write_newest(JournalWrite { events: vec![event(1, "paying")], ..write });
+    run.write(JournalWrite { events: vec![event(1, "paying")], ..write });
     run.apply(fail(id, token, false));
     run.freeze_all();
 
@@ -239,7 +229,10 @@ fn damaged_pack_is_an_error_and_never_other_data() {
     run.chat("a", "hello");
     run.freeze_all();
 
-    let read = SessionRead::Events(query("a", None, 0));
+    let page =
+        |loaded: &[_]| run.ledger.event_page(&query("a", None, 0), 1000, |_task| None, loaded);
+    let Ok(EventPage::OnDisk(part)) = page(&[]) else { panic!("the events are in memory") };
+    let read = SessionRead::Events(part);
     let unloaded = ColdRead::new(run.views(), read);
     let file = run.packs[&unloaded.wanted().unwrap()].to_vec();
     let expected = run.transcript(query("a", None, 0)).unwrap();
@@ -251,9 +244,10 @@ fn damaged_pack_is_an_error_and_never_other_data() {
         drop(pack_mentions(&flipped));
         let mut read = unloaded.clone();
         if read.load(&flipped).is_ok() {
-            let views = read.into_views();
-            let ledger = views.group(GroupId::SYSTEM).unwrap();
-            assert_eq!(ledger.events(&query("a", None, 0), 1000, |_task| None).unwrap(), expected);
+            assert_eq!(
+                page(&[read.into_events().unwrap()]),
+                Ok(EventPage::Ready(expected.clone()))
+            );
         }
     }
 }
@@ -348,13 +342,13 @@ fn random_turn(run: &mut Run, rng: &mut Rng) -> TaskId {
     run.thaw_all();
     let mut lease = run.lease(id);
     if rng.bernoulli(400_000) {
-        run.write_newest(JournalWrite { events: vec![event(2, "first try")], ..adds(lease, []) });
-        run.apply(ShardCommand::Expire { leases: vec![lease], reason: "lost".into() });
+        run.write(JournalWrite { events: vec![event(2, "first try")], ..adds(lease, []) });
+        run.lose(lease);
         lease = run.lease(id);
     }
 
     let events = (1..4).filter(|_seq| rng.bernoulli(600_000)).map(|seq| event(seq, "token"));
-    run.write_newest(JournalWrite { events: events.collect(), ..adds(lease, []) });
+    run.write(JournalWrite { events: events.collect(), ..adds(lease, []) });
     match rng.below(5) {
         0 => _ = run.apply(fail(id, lease.1, false)),
         1 => _ = run.apply(ShardCommand::Cancel(id)),

@@ -17,9 +17,9 @@ impl Run {
         for nth in 0..steps {
             let entries =
                 [step(&format!("s{nth}"), &large(nth)), step(&format!("small{nth}"), "1")];
-            self.write_newest(adds(lease, entries));
+            self.write(adds(lease, entries));
         }
-        self.write_newest(awaits(lease, [sleep("nap", 1_000)]));
+        self.write(awaits(lease, [sleep("nap", 1_000)]));
         lease.0
     }
 
@@ -51,7 +51,7 @@ fn waiting_workflow_frees_its_memory_and_goes_on_from_disk() {
     let mut run = Run::new();
     let id = run.waiting_workflow(80);
     let running = run.begin();
-    run.write_newest(adds(running, [step("s", &large(0))]));
+    run.write(adds(running, [step("s", &large(0))]));
     let journal = run.whole_journal(id);
     let before = run.ledger.shard.journals().size(id);
 
@@ -67,7 +67,7 @@ fn waiting_workflow_frees_its_memory_and_goes_on_from_disk() {
     run.sweep_after(1_000);
     let lease = run.lease(id);
     assert_eq!(run.ledger.short_journal(id), None);
-    let written = run.write_newest(adds(lease, [step("s0", "another"), step("new", "2")]));
+    let written = run.write(adds(lease, [step("s0", "another"), step("new", "2")]));
     assert!(written.entries.is_empty() && written.more);
 
     run.apply(complete(id, lease.1, "done"));
@@ -93,8 +93,8 @@ fn pack_replaces_no_newer_value_and_ends_with_its_task() {
     let lease = run.lease(id);
     let attachment = Digest::of(b"attachment");
     let newer = format!("{} {attachment}", large(7));
-    run.write_newest(adds(lease, [step("s1", &newer)]));
-    run.write_newest(awaits(lease, [sleep("nap", 1_000)]));
+    run.write(adds(lease, [step("s1", &newer)]));
+    run.write(awaits(lease, [sleep("nap", 1_000)]));
     let journal = run.whole_journal(id);
 
     adoptions.into_iter().for_each(|command| _ = run.apply(command));

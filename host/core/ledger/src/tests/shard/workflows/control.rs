@@ -99,9 +99,10 @@ fn graceful_cancel_lets_each_handler_compensate_until_the_period_ends() {
     assert!(!run.is_suspended(root) && !run.is_suspended(middle));
 
     let lease = run.lease(root);
-    let write = awaits(lease, [step(ENTRY_INTERRUPTED, "c"), child("undo")]);
-    assert!(!run.write(write.clone()).suspended, "the writer has not read the cancel");
+    let uninformed = awaits(lease, [expect("go", None)]);
+    assert!(!run.write(uninformed).suspended, "the writer has not read the cancel");
     let after = run.entry(root, ENTRY_CANCEL).seq;
+    let write = awaits(lease, [step(ENTRY_INTERRUPTED, "c"), child("undo")]);
     assert!(run.write(JournalWrite { after, ..write }).suspended);
     run.finish(run.child(root, "undo"), Some("undone"));
     run.finish(root, None);
@@ -132,7 +133,7 @@ fn shorter_grace_period_reaches_the_children() {
 fn retry_replaces_a_child_whose_deadline_has_passed() {
     let mut run = Run::new();
     let (lease, deadline) = (run.begin(), Some(run.now + Duration::from_millis(5)));
-    run.write(awaits(lease, [spawn("c", TaskDefinition { deadline, ..task(&[]) }, false)]));
+    run.write(awaits(lease, [spawn("c", TaskSpec { deadline, ..task(&[]) }, false)]));
     run.sweep_after(5);
     run.finish(lease.0, None);
     run.retry(lease.0);
@@ -153,7 +154,7 @@ fn plain_cancel_ends_a_grace_period_for_the_whole_tree() {
 fn filter_cancels_unfinished_tasks_and_a_listing_can_leave_out_children() {
     let mut run = Run::new();
     let [root, ..] = three_levels(&mut run);
-    let other = run.submit(TaskDefinition { queue: "other".into(), ..task(&[]) });
+    let other = run.submit(TaskSpec { queue: "other".into(), ..task(&[]) });
     let mut query = quorate_types::queue::TaskQuery::default();
     query.filter.limit = 10;
     let roots = run.views().find_roots(&query).expect("a page").tasks;
@@ -182,7 +183,7 @@ fn listing_tells_waiting_tasks_from_queued_ones() {
         search.query.filter.state = Some(Queued);
         search.waiting = waiting;
         let (page, _skipped) = run.views().search(&search).expect("a page");
-        let waits = |task: &quorate_types::task_info::TaskInfo| {
+        let waits = |task: &quorate_types::view::TaskView| {
             task.workflow.as_ref().expect("read with the task").waiting.is_some()
         };
         page.tasks.iter().map(|task| (task.id, waits(task))).collect::<Vec<_>>()

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use quorate_types::service::{Erasure, PackRewrite};
 use quorate_types::workflow::{EntryContent, NewEntry, Signal};
-use quorate_types::{Digest, Index, Payload, TaskDefinition, TaskId};
+use quorate_types::{Digest, Index, Payload, TaskId, TaskSpec};
 
 use super::{Run, adds, awaits, child};
 use crate::tests::fixture::task;
@@ -22,13 +22,13 @@ impl Run {
     fn complete_with(&mut self, blobs: Blobs) -> TaskId {
         let [input, step, value, result] =
             blobs.map(|it| Payload::Blob { digest: digest(it), size: 1 });
-        let id = self.submit(TaskDefinition { input, ..task(&["work"]) });
+        let id = self.submit(TaskSpec { input, ..task(&["work"]) });
         let lease @ (_id, token) = self.lease(id);
 
         let step = EntryContent::Step { result: Ok(step), took_ms: 0 };
         self.apply(ShardCommand::WriteJournal(adds(lease, [NewEntry::new("step".into(), step)])));
         self.apply(ShardCommand::Signal(Signal { task: id, name: "go".into(), value }));
-        self.apply(ShardCommand::Complete { task: id, token, result });
+        self.apply(ShardCommand::CompleteOrDefer(id, token, result));
         id
     }
 
@@ -70,7 +70,7 @@ fn copy_of_a_result_in_the_parent_uses_no_upload() {
     let (task, token) = run.lease(run.child(parent, "child"));
 
     let result = Payload::Blob { digest: digest(1), size: 1 };
-    run.apply(ShardCommand::Complete { task, token, result: result.clone() });
+    run.apply(ShardCommand::CompleteOrDefer(task, token, result.clone()));
     assert_eq!(run.entry(parent, "child").value, Some(result));
     assert_eq!(run.ledger.blob_uses(Index(0)).count(), 1);
 }

@@ -7,8 +7,9 @@ use quorate_types::task_event::{EventDrop, EventsPublished, NewEvent, TaskEvent,
 
 use super::sessions::session;
 use super::*;
+use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
 use crate::tests::fixture::{N1, member};
-use crate::{FEATURE_LEVEL_SUPPORTED, GenerationReset, LiveEvents};
+use crate::{GenerationReset, Ledger, LiveEvents};
 
 /// The events with these numbers. Each has its number as its data.
 fn events(seqs: &[u32], in_step: bool) -> Vec<NewEvent> {
@@ -56,7 +57,7 @@ impl Reader {
 
 impl Run {
     fn store(&mut self, write: JournalWrite, events: Vec<NewEvent>) {
-        let outcome = self.outcome(ShardCommand::WriteWithNotes(JournalWrite { events, ..write }));
+        let outcome = self.outcome(ShardCommand::WriteJournal(JournalWrite { events, ..write }));
         assert!(matches!(outcome, Outcome::JournalWritten(_)), "{outcome:?}");
         self.restart();
     }
@@ -71,6 +72,22 @@ impl Run {
         let events = events(seqs, true);
         let publication = Publication { task, token: live.token(), events, drops: drops.to_vec() };
         live.publish(&self.ledger, publication, 1 << 20).unwrap()
+    }
+
+    pub(super) fn restore_backup(&mut self, backup: &Ledger) {
+        let reset = GenerationReset {
+            members: vec![member(1)],
+            max_node_id: N1,
+            reason: "restored".to_owned(),
+            feature_level: FEATURE_LEVEL_SUPPORTED,
+        };
+        self.ledger = backup.clone().reset_generation(backup.index(), &reset);
+
+        let index = self.ledger.index();
+        self.skip_to(index);
+        self.restart();
+        self.start(N1, 2);
+        self.worker = self.with_agent(&["work"]);
     }
 
     fn end_with(&mut self, lease: Lease, seqs: &[u32]) {
@@ -93,9 +110,9 @@ fn readers_agree_once_an_attempt_with_interleaved_steps_is_lost() {
     assert_eq!(readers[5].read(&run, Some(&live)), "1 2 3 4 5");
 
     run.store(adds(lease, [step("even", "")]), events(&[2, 4], true));
-    run.apply(ShardCommand::Expire { leases: vec![lease], reason: "lost".into() });
+    run.lose(lease);
     let stale = JournalWrite { events: events(&[5], true), ..adds(lease, []) };
-    run.refusal(ShardCommand::WriteWithNotes(stale));
+    run.refusal(ShardCommand::WriteJournal(stale));
     let lease = run.lease(id);
     assert_eq!(readers[0].read(&run, Some(&live)), "2 4", "the old live events do not show");
     run.end_with(lease, &[1]);
@@ -249,18 +266,7 @@ fn offset_from_a_history_that_a_restore_has_lost_is_refused() {
     let mut lost = streams.map(Reader::of);
     lost.iter_mut().for_each(|reader| _ = reader.read(&run, None));
 
-    let reset = GenerationReset {
-        members: vec![member(1)],
-        max_node_id: N1,
-        reason: "restored".to_owned(),
-        feature_level: FEATURE_LEVEL_SUPPORTED,
-    };
-    run.ledger = backup.clone().reset_generation(backup.index(), &reset);
-    let index = run.ledger.index();
-    run.skip_to(index);
-    run.restart();
-    run.start(N1, 2);
-    run.worker = run.with_agent(&["work"]);
+    run.restore_backup(&backup);
 
     // A page that is loaded now still gets what the open turn had emitted.
     let mut reloaded = Reader::of(StreamId::Session(session("a")));

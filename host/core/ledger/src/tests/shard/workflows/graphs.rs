@@ -11,7 +11,7 @@ fn graph(tasks: &[(&str, &[&str])]) -> Vec<GraphTask> {
         name: (*name).to_owned(),
         after: after.iter().map(|name| (*name).to_owned()).collect(),
         submission: Submission::new(
-            TaskDefinition { timeouts: timeouts.clone(), ..task(&["work"]) },
+            TaskSpec { timeouts: timeouts.clone(), ..task(&["work"]) },
             (9, 9, 9),
         ),
     };

@@ -71,18 +71,15 @@ fn wait_for_some_counts_what_has_already_settled() {
 fn parent_keeps_the_result_and_the_blob_of_a_purged_child() {
     let mut run = Run::new();
     let lease @ (id, _) = run.begin();
-    run.write(awaits(
-        lease,
-        [spawn("c", TaskDefinition { retention_ms: 0, ..task(&["work"]) }, false)],
-    ));
+    run.write(awaits(lease, [spawn("c", TaskSpec { retention_ms: 0, ..task(&["work"]) }, false)]));
     let (child, digest) = (run.child(id, "c"), Digest::of(b"x"));
     let (token, result) = (run.lease(child).1, Payload::Blob { digest, size: 1 });
-    run.apply(ShardCommand::Complete { task: child, token, result: result.clone() });
+    run.apply(ShardCommand::CompleteOrDefer(child, token, result.clone()));
     run.sweep_after(1);
     assert!(run.ledger.was_purged(child) && run.ledger.refers_to(&digest));
     assert_eq!(run.entry(id, "c").value, Some(result));
     run.finish(id, Some("done"));
-    run.sweep_after(TaskDefinition::default().retention_ms);
+    run.sweep_after(TaskSpec::default().retention_ms);
     assert_eq!(run.ledger.shard.journals(), &Default::default());
     assert!(!run.ledger.refers_to(&digest));
 }
@@ -94,7 +91,7 @@ fn child_that_times_out_and_is_purged_in_one_sweep_still_wakes_its_parent() {
     let timeouts = Timeouts { queue_ms: Some(5), ..Timeouts::default() };
     run.write(awaits(
         lease,
-        [spawn("c", TaskDefinition { retention_ms: 0, timeouts, ..task(&[]) }, false)],
+        [spawn("c", TaskSpec { retention_ms: 0, timeouts, ..task(&[]) }, false)],
     ));
     run.sweep_after(5);
     assert!(run.ledger.was_purged(run.child(id, "c")) && !run.is_suspended(id));
@@ -130,7 +127,7 @@ fn bad_write_changes_nothing() {
     let mut run = Run::new();
     let lease = run.begin();
     run.write(adds(lease, [step("old", "")]));
-    let keyed = TaskDefinition { idempotency_key: Some("k".into()), ..task(&[]) };
+    let keyed = TaskSpec { idempotency_key: Some("k".into()), ..task(&[]) };
     for (entry, error) in [
         (step("", ""), "must not be empty"),
         (step(&"n".repeat(257), ""), "the limit is 256"),
@@ -140,7 +137,7 @@ fn bad_write_changes_nothing() {
         (sleep("old", 1), "is a step"),
         (sleep("long", TIMER_MS_MAX + 1), "10 years"),
         (spawn("keyed", keyed, false), "idempotency key"),
-        (spawn("bad", TaskDefinition { priority: 10, ..task(&[]) }, false), "priority"),
+        (spawn("bad", TaskSpec { priority: 10, ..task(&[]) }, false), "priority"),
     ] {
         let refusal = run.refused(adds(lease, [child("good"), entry]));
         assert!(refusal.contains(error), "{refusal}");
@@ -195,7 +192,7 @@ fn shard_that_is_full_of_parents_admits_their_children() {
 #[test]
 fn large_journals_never_block_a_shard_or_evict_plain_tasks() {
     let limits = crate::limits::Limits {
-        open_bytes_max: 1000,
+        open_bytes_max: 700,
         finished_bytes_max: 1000,
         ..Default::default()
     };
@@ -203,11 +200,16 @@ fn large_journals_never_block_a_shard_or_evict_plain_tasks() {
     let mut run = Run { worker: world.with_agent(&["work"]), world };
     let all = [run.begin(), run.begin(), run.begin()];
     let [_plain, first, second] = all;
-    let large = |lease, name| adds(lease, [step(name, &"x".repeat(2000))]);
-    run.apply(ShardCommand::WriteJournal(large(first, "a")));
-    run.apply(ShardCommand::WriteJournal(large(second, "a")));
-    let refusal = run.refusal(ShardCommand::WriteJournal(large(second, "b")));
+    let write =
+        |lease, name| ShardCommand::WriteJournal(adds(lease, [step(name, &"x".repeat(1000))]));
+    for lease in [first, second] {
+        let outcome = run.outcome(write(lease, "a"));
+        assert!(matches!(outcome, Outcome::JournalWritten(_)), "{outcome:?}");
+    }
+    let refusal = run.refusal(write(second, "b"));
     assert!(matches!(refusal, RequestError::Full { .. }), "{refusal}");
+    let exempt = run.outcome(ShardCommand::WriteBeyondLimit(adds(second, [step("b", "")])));
+    assert!(matches!(exempt, Outcome::JournalWritten(_)), "{exempt:?}");
     for (id, token) in all {
         run.wait(Duration::from_millis(1)).apply(complete(id, token, ""));
     }
@@ -222,13 +224,13 @@ fn journals_are_evicted_from_the_namespace_that_has_the_most() {
     let mut run = Run { worker: world.with_agent(&["work"]), world };
     let all = ["quiet", "busy", "busy"].map(|namespace| {
         let spec = crate::tests::fixture::task(&["work"]);
-        let id = run.submit(quorate_types::TaskDefinition { namespace: namespace.into(), ..spec });
+        let id = run.submit(quorate_types::TaskSpec { namespace: namespace.into(), ..spec });
         let lease = run.lease(id);
         run.apply(ShardCommand::WriteJournal(adds(lease, [step("a", &"x".repeat(1000))])));
         run.wait(Duration::from_millis(1)).apply(complete(id, lease.1, ""));
         id
     });
-    run.apply(ShardCommand::SweepByNamespace);
+    run.apply(ShardCommand::Sweep);
     run.restart();
     assert_eq!(all.map(|id| run.ledger.was_purged(id)), [false, true, false]);
 }
@@ -240,12 +242,12 @@ fn one_huge_journal_evicts_no_other_namespace() {
     let mut run = Run { worker: world.with_agent(&["work"]), world };
     let mut finish = |namespace: &str, bytes| {
         let spec = crate::tests::fixture::task(&["work"]);
-        let id = run.submit(quorate_types::TaskDefinition { namespace: namespace.into(), ..spec });
+        let id = run.submit(quorate_types::TaskSpec { namespace: namespace.into(), ..spec });
         let lease = run.lease(id);
         run.apply(ShardCommand::WriteJournal(adds(lease, [step("a", &"x".repeat(bytes))])));
         run.wait(Duration::from_millis(1)).apply(complete(id, lease.1, ""));
-        run.apply(ShardCommand::SweepByNamespace);
-        assert!(run.ledger.next_due_by_namespace() > Some(run.now));
+        run.apply(ShardCommand::Sweep);
+        assert!(run.ledger.next_due() > Some(run.now));
         Vec::from_iter(run.ledger.task_ids().map(|id| id.0))
     };
     finish("quiet", 10);

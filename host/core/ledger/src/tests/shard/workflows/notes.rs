@@ -6,13 +6,6 @@ use quorate_types::workflow::{ENTRY_CANCEL, EntryKind, note};
 use super::*;
 
 impl Run {
-    pub(super) fn write_with_notes(&mut self, write: JournalWrite) -> JournalWritten {
-        let outcome = self.outcome(ShardCommand::WriteWithNotes(write));
-        let Outcome::JournalWritten(written) = outcome else { panic!("{outcome:?}") };
-        self.restart();
-        written
-    }
-
     pub(super) fn names(&self, id: TaskId) -> Vec<String> {
         let entries = self.ledger.shard.journals().entries(id, 0);
         entries.map(|entry| entry.content.name.clone()).collect()
@@ -27,15 +20,13 @@ impl Run {
 }
 
 #[test]
-fn only_known_notes_are_accepted_and_only_by_the_new_command() {
+fn only_known_notes_are_accepted() {
     let mut run = Run::new();
     let lease = run.begin();
-    let patch = || adds(lease, [step("$patch/0/mail", "true")]);
-    assert!(run.refused(patch()).contains("reserved"));
-    run.write_with_notes(patch());
+    run.write(adds(lease, [step("$patch/0/mail", "true")]));
 
     for entry in [step(note::REWOUND, "a"), step("$other", ""), sleep("$patch/1/mail", 1)] {
-        let refusal = run.refusal(ShardCommand::WriteWithNotes(adds(lease, [entry])));
+        let refusal = run.refusal(ShardCommand::WriteJournal(adds(lease, [entry])));
         assert!(refusal.to_string().contains("reserved"), "{refusal}");
     }
     assert_eq!(run.names(lease.0), ["$patch/0/mail"]);
@@ -45,13 +36,13 @@ fn only_known_notes_are_accepted_and_only_by_the_new_command() {
 fn running_note_lasts_until_its_result_or_a_suspension() {
     let mut run = Run::new();
     let lease @ (id, _) = run.begin();
-    run.write_with_notes(adds(lease, [step("$running/a", "true"), step("$running/b", "true")]));
+    run.write(adds(lease, [step("$running/a", "true"), step("$running/b", "true")]));
 
-    run.write_with_notes(adds(lease, [step("a", "done")]));
-    run.write_with_notes(adds(lease, [step("$running/a", "true")]));
+    run.write(adds(lease, [step("a", "done")]));
+    run.write(adds(lease, [step("$running/a", "true")]));
     assert_eq!(run.names(id), ["$running/b", "a"]);
 
-    run.write_with_notes(awaits(lease, [expect("go", None)]));
+    run.write(awaits(lease, [expect("go", None)]));
     assert_eq!(run.names(id), ["a", "go"]);
 }
 
@@ -59,18 +50,17 @@ fn running_note_lasts_until_its_result_or_a_suspension() {
 fn early_signal_gives_way_to_a_step_but_an_awaited_one_does_not() {
     let mut run = Run::new();
     let lease @ (id, _) = run.begin();
-    run.write_with_notes(adds(lease, [expect("asked", None)]));
+    run.write(adds(lease, [expect("asked", None)]));
     run.wait(Duration::from_millis(1));
     for name in ["refund", "asked"] {
         run.apply(signal(id, name, "outside"));
     }
 
-    assert!(run.refused(adds(lease, [step("refund", "done")])).contains("is a signal"));
-    run.write_with_notes(adds(lease, [step("refund", "done")]));
+    run.write(adds(lease, [step("refund", "done")]));
     assert_eq!(run.entry(id, "refund").kind, EntryKind::Step);
     assert_eq!(run.entry(id, "$unread/refund").value, Some(text("outside")));
 
-    let refusal = run.refusal(ShardCommand::WriteWithNotes(adds(lease, [step("asked", "")])));
+    let refusal = run.refusal(ShardCommand::WriteJournal(adds(lease, [step("asked", "")])));
     assert!(refusal.to_string().contains("is a signal"), "{refusal}");
 }
 
@@ -78,12 +68,12 @@ fn early_signal_gives_way_to_a_step_but_an_awaited_one_does_not() {
 fn child_of_a_writer_that_did_not_know_of_the_cancel_is_cancelled() {
     let mut run = Run::new();
     let lease @ (id, _) = run.begin();
-    run.write_with_notes(adds(lease, [step("charge", "")]));
+    run.write(adds(lease, [step("charge", "")]));
     run.apply(ShardCommand::CancelTasks(TaskSelector::Id(id), 1000));
 
-    run.write_with_notes(adds(lease, [child("ship")]));
+    run.write(adds(lease, [child("ship")]));
     let after = run.entry(id, ENTRY_CANCEL).seq;
-    run.write_with_notes(JournalWrite { after, ..adds(lease, [child("undo")]) });
+    run.write(JournalWrite { after, ..adds(lease, [child("undo")]) });
     assert_eq!(["ship", "undo"].map(|name| run.state(run.child(id, name))), [Cancelled, Queued]);
 }
 
@@ -95,7 +85,7 @@ fn step_that_backs_off_in_every_attempt_still_uses_them_up() {
 
     for attempt in 0..attempts_max {
         let lease = run.lease(id);
-        run.write_with_notes(awaits(lease, [sleep(&format!("$retry/{attempt}/call"), 5)]));
+        run.write(awaits(lease, [sleep(&format!("$retry/{attempt}/call"), 5)]));
         run.sweep_after(5);
         let (id, token) = run.lease(id);
         run.apply(fail(id, token, true));

@@ -23,7 +23,12 @@ impl Run {
     }
 
     pub(super) fn pause(&mut self, (task, token): Lease) {
-        let pause = ShardCommand::Pause(Pause { task, token, reason: "diverged".into() });
+        let pause = ShardCommand::Pause(Pause {
+            task,
+            token,
+            reason: "diverged".into(),
+            until_retry: false,
+        });
         assert_eq!(self.outcome(pause), Outcome::Done);
         self.restart();
     }
@@ -66,8 +71,8 @@ fn failing_run_pauses_after_ten_minutes_of_skipped_time_and_shows_its_step() {
         assert!(skipped_ms < PAUSE_AFTER_MS + 30_000, "not paused after {skipped_ms} ms");
         let lease = run.lease_at(id, "v1");
         // A repeated write must not count twice.
-        run.write_newest(adds(lease, [step("$failed/2/model", "503")]));
-        run.write_newest(adds(lease, [step("$failed/2/model", "503")]));
+        run.write(adds(lease, [step("$failed/2/model", "503")]));
+        run.write(adds(lease, [step("$failed/2/model", "503")]));
         run.apply(fail(id, lease.1, true));
         attempts += 1;
 
@@ -88,7 +93,7 @@ fn failing_run_pauses_after_ten_minutes_of_skipped_time_and_shows_its_step() {
 
     run.retry(id);
     let lease = run.lease_at(id, "v1");
-    run.write_newest(adds(lease, [step("model", "hi")]));
+    run.write(adds(lease, [step("model", "hi")]));
     assert_eq!(run.view(id).failing, None);
 }
 
@@ -160,7 +165,7 @@ fn run_stays_with_its_version_until_it_pauses_and_each_other_version_tries_it_on
 
     let lease = run.lease_at(id, "v1");
     assert_eq!(run.ledger.runs_of_version("default", "v1"), 0, "it has recorded nothing");
-    run.write_newest(adds(lease, [step("pay", "")]));
+    run.write(adds(lease, [step("pay", "")]));
     assert_eq!(run.ledger.runs_of_version("default", "v1"), 1);
 
     run.pause(lease);
@@ -185,7 +190,7 @@ fn paused_turn_keeps_its_place_takes_signals_and_resumes_with_a_message() {
     let mut run = Run::new();
     let first = run.submit(turn("a"));
     let lease = run.lease_at(first, "v1");
-    run.write_newest(adds(lease, [expect("approve", None)]));
+    run.write(adds(lease, [expect("approve", None)]));
     run.pause(lease);
     run.pause(lease);
 
@@ -204,7 +209,7 @@ fn parent_that_pauses_learns_whether_its_child_failed_permanently() {
     let mut run = Run::new();
     let parent = run.submit(task(&["work"]));
     let lease = run.lease_at(parent, "v1");
-    run.write_newest(adds(lease, [child("declined"), child("cancelled")]));
+    run.write(adds(lease, [child("declined"), child("cancelled")]));
 
     let [declined, cancelled] = ["declined", "cancelled"].map(|name| run.child(parent, name));
     run.finish(declined, None);
@@ -237,7 +242,7 @@ fn only_an_operators_retry_runs_a_cancelled_child_again() {
     let mut run = Run::new();
     let id = run.submit(turn("a"));
     let lease = run.lease_at(id, "v1");
-    run.write_newest(adds(lease, [child("pay")]));
+    run.write(adds(lease, [child("pay")]));
     let pay = run.child(id, "pay");
     run.apply(ShardCommand::Cancel(pay));
     run.pause(lease);
@@ -260,7 +265,7 @@ fn paused_child_shows_in_its_session_and_resumes_with_a_message() {
     let mut run = Run::new();
     let id = run.submit(turn("a"));
     let lease = run.lease_at(id, "v1");
-    run.write_newest(awaits(lease, [child("expert")]));
+    run.write(awaits(lease, [child("expert")]));
     let expert = run.child(id, "expert");
     let lease = run.lease_at(expert, "v1");
     run.pause(lease);

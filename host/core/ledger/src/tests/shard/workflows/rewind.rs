@@ -12,13 +12,13 @@ fn retry_from(id: TaskId, step: &str) -> ShardCommand {
 fn retry_forgets_what_began_after_the_step_and_keeps_signals() {
     let mut run = Run::new();
     let lease @ (id, token) = run.begin();
-    run.write_with_notes(adds(lease, [step("before", "")]));
+    run.write(adds(lease, [step("before", "")]));
     let began_after = Some(run.entry(id, "before").seq);
-    run.write_with_notes(adds(lease, [step("upload", "")]));
-    run.write_with_notes(adds(lease, [NewEntry { began_after, ..step("beside", "") }]));
-    run.write_with_notes(adds(lease, [step("tidy", ""), spawn("c", task(&["work"]), true)]));
-    run.write_with_notes(adds(lease, [expect("got", None), expect("open", None)]));
-    run.write_with_notes(adds(lease, [step("$patch/0/p", "true")]));
+    run.write(adds(lease, [step("upload", "")]));
+    run.write(adds(lease, [NewEntry { began_after, ..step("beside", "") }]));
+    run.write(adds(lease, [step("tidy", ""), spawn("c", task(&["work"]), true)]));
+    run.write(adds(lease, [expect("got", None), expect("open", None)]));
+    run.write(adds(lease, [step("$patch/0/p", "true")]));
     run.wait(Duration::from_millis(5)).apply(signal(id, "got", "kept"));
     run.apply(fail(id, token, false));
     let child = run.child(id, "c");
@@ -35,7 +35,7 @@ fn retry_forgets_what_began_after_the_step_and_keeps_signals() {
 fn refused_retry_changes_nothing() {
     let mut run = Run::new();
     let lease @ (id, token) = run.begin();
-    run.write_with_notes(adds(lease, [step("a", ""), step("$patch/0/p", "true")]));
+    run.write(adds(lease, [step("a", ""), step("$patch/0/p", "true")]));
     let refusal = run.refusal(retry_from(id, "a"));
     assert!(refusal.to_string().contains("leased"), "{refusal}");
     run.apply(fail(id, token, false));

@@ -1,7 +1,7 @@
 //! Sessions: the order of turns, state, sends and deletion.
 
 use quorate_types::queue::ScopedName;
-use quorate_types::quota::{QuotaChange, QuotaRule};
+use quorate_types::quota::{Quota, QuotaChange};
 use quorate_types::service::StateQuery;
 use quorate_types::session::{Effects, STATE_BYTES_MAX, SessionId, SessionSettings, TURNS_MAX};
 use quorate_types::worker::AttemptEnd;
@@ -11,7 +11,7 @@ use super::*;
 use crate::tests::fixture::assignment;
 use crate::{Ledger, TaskBatch};
 
-pub(super) fn turn(name: &str) -> TaskDefinition {
+pub(in crate::tests) fn turn(name: &str) -> TaskSpec {
     task(&["work"]).in_session(name)
 }
 
@@ -34,8 +34,8 @@ impl Run {
         each.remove(0)
     }
 
-    pub(super) fn set_quota(&mut self, edit: impl FnOnce(&mut QuotaRule)) {
-        let mut quota = QuotaRule::default();
+    pub(super) fn set_quota(&mut self, edit: impl FnOnce(&mut Quota)) {
+        let mut quota = Quota::default();
         edit(&mut quota);
         let id = ScopedName::new("default", "quota");
         let change = Box::new(QuotaChange { id, quota: Some(quota), is_confined: false });
@@ -70,7 +70,7 @@ impl Run {
         self.refusal(ShardCommand::RetryTasks(TaskSelector::Id(id))).to_string()
     }
 
-    fn delayed(&mut self, spec: TaskDefinition, delay_ms: u64) -> TaskId {
+    fn delayed(&mut self, spec: TaskSpec, delay_ms: u64) -> TaskId {
         self.try_submit(Submission { delay_ms, ..Submission::new(spec, (9, 9, 9)) }).unwrap().id
     }
 }
@@ -124,7 +124,7 @@ fn turn_that_is_purged_by_the_sweep_that_ends_it_frees_the_line() {
     let mut run = Run::new();
     let deadline = Some(run.now + Duration::from_secs(1));
     for _turn in 0..2 {
-        run.submit(TaskDefinition { deadline, retention_ms: 0, ..turn("a") });
+        run.submit(TaskSpec { deadline, retention_ms: 0, ..turn("a") });
     }
     let next = run.submit(turn("a"));
 
@@ -243,7 +243,7 @@ fn skipping_time_brings_a_delayed_turn_forward() {
     let mut run = Run::new();
     let later = run.delayed(turn("a"), 3_600_000);
     let skip = |run: &mut Run, namespace: &str, ms| {
-        let outcome = run.outcome(ShardCommand::SkipTimeWithTurns(namespace.into(), ms));
+        let outcome = run.outcome(ShardCommand::SkipTime(namespace.into(), ms));
         let lines = run.ledger.shard.sessions().clone();
         run.restart();
         assert_eq!(*run.ledger.shard.sessions(), lines, "a restart derives the same line");
@@ -313,7 +313,7 @@ fn full_outbox_refuses_only_sends_to_its_shard_until_they_are_delivered() {
     let sends = |to: &str, numbers: std::ops::Range<u32>| {
         let send = EntryContent::Send(Box::new(Submission::new(turn(to), (0, 0, 0))));
         let entries = numbers.map(|number| NewEntry::new(format!("{to}/{number}"), send.clone()));
-        ShardCommand::WriteWithNotes(adds(lease, entries))
+        ShardCommand::WriteJournal(adds(lease, entries))
     };
     for first in (0..4096).step_by(1024) {
         run.apply(sends(&far, first..first + 1024));
@@ -337,12 +337,12 @@ fn sends_that_the_leader_has_checked_together_do_not_exceed_a_cap() {
         adds(lease, [NewEntry::new("send".into(), send)])
     };
 
-    run.write_newest(send(senders[0], "a"));
-    let refusal = run.refusal(ShardCommand::WriteWithAncestors(send(senders[1], "b")));
+    run.write(send(senders[0], "a"));
+    let refusal = run.refusal(ShardCommand::WriteJournal(send(senders[1], "b")));
     assert!(matches!(refusal, RequestError::Full { .. }), "{refusal}");
 
-    run.write_newest(send(senders[0], "a"));
-    run.write_newest(send(senders[1], "a"));
+    run.write(send(senders[0], "a"));
+    run.write(send(senders[1], "a"));
     assert_eq!(run.ledger.session(&session("a")).unwrap().open_turns, 2);
 }
 
@@ -360,7 +360,7 @@ fn send_makes_one_turn_in_either_shard_however_often_it_is_repeated() {
 
     let lease = run.begin();
     for _repeat in 0..2 {
-        run.apply(ShardCommand::WriteWithNotes(adds(lease, [send(&near), send(&far)])));
+        run.apply(ShardCommand::WriteJournal(adds(lease, [send(&near), send(&far)])));
         run.ledger = Ledger::restore(shard(1), &run.ledger.snapshot()).unwrap();
         receiver.apply(ShardCommand::Deliver(run.ledger.delivery(GroupId(2), 0)));
         receiver.ledger = Ledger::restore(shard(2), &receiver.ledger.snapshot()).unwrap();
@@ -392,7 +392,7 @@ fn turn_that_a_clock_step_moves_into_the_future_gives_way() {
     let mut run = Run::new();
     run.sweep_after(7_200_000);
     let not_before = Some(run.now);
-    let dated = run.submit(TaskDefinition { not_before, ..turn("a") });
+    let dated = run.submit(TaskSpec { not_before, ..turn("a") });
     let next = run.submit(turn("a"));
 
     let earlier = run.now - Duration::from_secs(3600);
@@ -413,7 +413,7 @@ fn turn_with_steps_waits_for_memory_while_other_turns_complete() {
     let finish = |run: &mut Run, (id, token): Lease| {
         let end = AttemptEnd::new(id, token, Ok(text("done")));
         let attempts = vec![(AttemptEnd { effects: Some(Box::new(over_half())), ..end }, None)];
-        run.apply(ShardCommand::FinishOrDefer { namespace: None, attempts });
+        run.apply(ShardCommand::Finish { namespace: None, attempts });
         run.ledger.task(id).unwrap().state
     };
     let first = run.begin_turn("ann");
@@ -427,7 +427,7 @@ fn turn_with_steps_waits_for_memory_while_other_turns_complete() {
 
     // Each further attempt of a turn without steps would repeat its effects.
     let stepless = run.begin_turn("dee");
-    run.write_with_notes(adds(stepless, [step("$patch/0/v2", "true")]));
+    run.write(adds(stepless, [step("$patch/0/v2", "true")]));
     assert_eq!(finish(&mut run, stepless), TaskState::DeadLetter);
 
     run.apply(ShardCommand::RemoveSession(session("ann"), false));

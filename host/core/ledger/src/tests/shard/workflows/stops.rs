@@ -19,7 +19,7 @@ impl Run {
     }
 
     fn cancel_gracefully(&mut self, id: TaskId) {
-        self.apply(ShardCommand::CancelWithOutcome(TaskSelector::Id(id), 5_000));
+        self.apply(ShardCommand::CancelTasks(TaskSelector::Id(id), 5_000));
     }
 
     fn cancel_outcome(&self, id: TaskId) -> Option<CancelOutcome> {
@@ -41,14 +41,14 @@ fn stop_waits_for_a_running_step_also_of_a_child_and_then_grants_the_whole_grace
     let mut run = Run::new();
     let id = run.submit(turn("a"));
     let parent = run.lease_at(id, "v1");
-    run.write_newest(adds(parent, [child("billing")]));
+    run.write(adds(parent, [child("billing")]));
     let child = run.child(id, "billing");
     let paying = run.lease_at(child, "v1");
-    run.write_newest(adds(paying, [step("$running/pay", "true")]));
+    run.write(adds(paying, [step("$running/pay", "true")]));
 
     assert!(run.stop(id));
     assert_eq!(run.entry(child, "$cancel").value, Some(text("stop")));
-    run.write_newest(adds(parent, [interrupted()]));
+    run.write(adds(parent, [interrupted()]));
     run.apply(fail(id, parent.1, false));
     assert_eq!(run.cancel_outcome(id), Some(CancelOutcome::Compensated));
 
@@ -56,7 +56,7 @@ fn stop_waits_for_a_running_step_also_of_a_child_and_then_grants_the_whole_grace
         run.sweep_after(STOP_GRACE_MS + 1);
     }
     run.sweep_after(STOP_GRACE_MS - 1_000);
-    run.write_newest(adds(paying, [step("pay", "receipt"), interrupted()]));
+    run.write(adds(paying, [step("pay", "receipt"), interrupted()]));
     run.sweep_after(STOP_GRACE_MS - 1_000);
     assert_eq!(run.state(child), TaskState::Leased);
 
@@ -70,7 +70,7 @@ fn stopped_turn_that_cannot_replay_ends_at_once_with_its_saves_and_for_good() {
     let mut run = Run::new();
     let [first, second, third] = [(); 3].map(|()| run.submit(turn("a")));
     let lease = run.lease_at(first, "v1");
-    run.write_newest(adds(lease, [save("0/1", Some(text("paid")))]));
+    run.write(adds(lease, [save("0/1", Some(text("paid")))]));
     run.pause(lease);
 
     assert!(run.stop(second));
@@ -128,7 +128,7 @@ fn graceful_cancel_ends_a_delay_that_began_before_it_or_without_knowing_of_it() 
     let mut run = Run::new();
     let [before, unaware] = [(); 2].map(|()| run.begin());
     for lease in [before, unaware] {
-        run.write_newest(adds(lease, [step("book", "")]));
+        run.write(adds(lease, [step("book", "")]));
     }
 
     run.defer_for_an_hour(before);
@@ -146,7 +146,7 @@ fn graceful_cancel_ends_a_delay_that_began_before_it_or_without_knowing_of_it() 
 fn graceful_cancel_keeps_a_task_in_its_queue_if_its_delay_is_already_over() {
     let mut run = Run::new();
     let lease = run.begin();
-    run.write_newest(adds(lease, [step("book", "")]));
+    run.write(adds(lease, [step("book", "")]));
     run.defer_for_an_hour(lease);
     run.sweep_after(3_600_000);
 
@@ -161,10 +161,10 @@ fn outcome_tells_a_failed_compensation_from_an_aborted_one() {
     let [failing, aborted] = [(); 2].map(|()| run.begin());
     for lease in [failing, aborted] {
         run.cancel_gracefully(lease.0);
-        run.write_newest(adds(lease, [interrupted()]));
+        run.write(adds(lease, [interrupted()]));
     }
 
-    run.write_newest(adds(failing, [step("$failed/1/release", "declined")]));
+    run.write(adds(failing, [step("$failed/1/release", "declined")]));
     run.apply(fail(failing.0, failing.1, false));
     run.apply(ShardCommand::Cancel(aborted.0));
 
@@ -177,14 +177,11 @@ fn retry_undoes_a_cancel_with_its_notes_and_its_waits() {
     let mut run = Run::new();
     let lease = run.begin();
     let id = lease.0;
-    run.write_newest(adds(lease, [expect("paid", None)]));
+    run.write(adds(lease, [expect("paid", None)]));
     run.cancel_gracefully(id);
 
     let notes = [step("$aborted/model", "[]"), step("$doubt/model", "true")];
-    run.write_newest(adds(
-        lease,
-        notes.into_iter().chain([interrupted(), expect("refunded", None)]),
-    ));
+    run.write(adds(lease, notes.into_iter().chain([interrupted(), expect("refunded", None)])));
     run.sweep_after(5_000);
     run.retry(id);
 
