@@ -247,6 +247,8 @@ fn escaped(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_policy::native::NAMES;
+
     use super::*;
     use crate::comparison::ComparedPolicy;
     use crate::scenario::{Scenario, Setup};
@@ -254,7 +256,7 @@ mod tests {
     fn comparison(scenario: Scenario) -> Comparison {
         let setup = Setup { scenario, endpoints: 10, load_ppm: 700_000 };
         let mut results: Vec<PolicyResult> =
-            ComparedPolicy::built_in().map(|contender| contender.run(&setup, 1).unwrap()).collect();
+            NAMES.map(|name| ComparedPolicy::native(name).run(&setup, 1).unwrap()).into();
         results[0].policy = "<mine> & a name that is long.wasm".to_owned();
         results[0].candidate = true;
         Comparison::new(&setup, 1, results)

@@ -1,7 +1,6 @@
-//! Runs and ranks policies: an optional candidate, and the native implementations of built-in
-//! policies, which agree with their components bit for bit.
+//! Runs and ranks policies: an optional candidate, and the built-in ones.
 
-use quorate_policy::{Balancer, Fault, native};
+use quorate_policy::Balancer;
 use serde::Serialize;
 
 use crate::engine::{RunError, run};
@@ -9,6 +8,9 @@ use crate::scenario::{Scenario, Setup};
 use crate::stats::{RunStats, Spread};
 
 type Open<P> = dyn Fn(u64) -> Result<Box<P>, String> + Sync;
+
+/// A new instance of a balancer, or the reason why it failed to open.
+pub type Opened = Result<Box<dyn Balancer>, String>;
 
 /// A policy in a comparison.
 pub struct ComparedPolicy<P: ?Sized = dyn Balancer> {
@@ -32,10 +34,7 @@ impl<P: ?Sized> std::fmt::Debug for ComparedPolicy<P> {
 
 impl ComparedPolicy {
     /// Creates the policy under test. `open` returns a new instance for a seed, or an error.
-    pub fn candidate(
-        name: String,
-        open: impl Fn(u64) -> Result<Box<dyn Balancer>, String> + Sync + 'static,
-    ) -> Self {
+    pub fn candidate(name: String, open: impl Fn(u64) -> Opened + Sync + 'static) -> Self {
         Self { name, candidate: true, open: Box::new(open) }
     }
 
@@ -45,20 +44,17 @@ impl ComparedPolicy {
         Self { name, ..self }
     }
 
-    /// Every built-in policy that has a native implementation.
-    pub fn built_in() -> impl Iterator<Item = Self> {
-        native::NAMES.into_iter().map(|name| {
-            let open = move |seed| {
-                let opened = native::open(name, &[], seed, None);
-                let opened = opened
-                    .unwrap_or_else(|| Err(Fault::Internal("unknown built-in policy".to_owned())));
-                opened.map_err(|fault| fault.to_string())
-            };
-            Self { name: name.to_owned(), candidate: false, open: Box::new(open) }
-        })
+    /// Creates a built-in policy, with which a candidate is compared.
+    pub fn built_in(name: &str, open: impl Fn(u64) -> Opened + Sync + 'static) -> Self {
+        Self { name: name.to_owned(), candidate: false, open: Box::new(open) }
     }
 
-    pub(crate) fn open(&self, seed: u64) -> Result<Box<dyn Balancer>, String> {
+    #[cfg(test)]
+    pub(crate) fn native(name: &'static str) -> Self {
+        Self::built_in(name, move |seed| Ok(quorate_policy::by_name(name, &[], seed).unwrap()))
+    }
+
+    pub(crate) fn open(&self, seed: u64) -> Opened {
         (self.open)(seed)
     }
 

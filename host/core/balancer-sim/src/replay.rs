@@ -82,7 +82,7 @@ impl PolicyInstance {
         table::replace(self.policy.as_mut(), self.revision, &rows)?;
         self.policy.set_entry_labels(&record.entry_labels);
 
-        // As on a node, an older policy gets a sequence number for work without a key.
+        // As on a node, a policy that reads no details gets a sequence number in place of a key.
         let key = record.inputs.key.unwrap_or(self.revision);
         let inputs = shown(&record.inputs, self.policy.inputs());
         let attributes = record.attributes.clone();
@@ -108,7 +108,7 @@ impl PolicyInstance {
             let next = Slot::try_from(self.slots.len()).unwrap_or(Slot::MAX);
             let slot = *self.slots.entry(seen.agent).or_insert(next);
 
-            // An older node records no identity, and the agent's id is as distinct and stable.
+            // A record may lack the identities, and the agent's id is as distinct and stable.
             let mut row = Row::new(slot, &seen.agent.to_string(), seen.capacity);
             row.in_flight = seen.in_flight;
             row.reading = seen.reading;
@@ -270,13 +270,11 @@ mod tests {
         (0..300).map(record).map(DetailedDecision::from).collect()
     }
 
-    fn built_in(name: &str) -> ComparedPolicy {
-        ComparedPolicy::built_in().find(|contender| contender.name() == name).expect("built in")
-    }
-
     #[test]
     fn replaying_same_policy_changes_nothing() {
-        let replay = built_in("round-robin").replay(&[decisions(), decisions()]).expect("replayed");
+        let replay = ComparedPolicy::native("round-robin")
+            .replay(&[decisions(), decisions()])
+            .expect("replayed");
         assert_eq!((replay.decisions, replay.changed), (600, 0));
         assert_eq!(replay.took[&WorkKind::Call], Took { was_us: 4_000, expected_us: 4_000 });
     }
@@ -325,13 +323,18 @@ mod tests {
 
         let replay = same_zone.replay(&[vec![detailed()]]).expect("replayed");
         assert_eq!((replay.shares[&AgentId(3)], replay.unrecorded), ([0, 1], Vec::new()));
-        let replay = built_in("weighted").replay(&[vec![detailed()]]).expect("replayed");
+        let heaviest = scripted(Inputs::default(), |pool, _work| {
+            (0..).zip(&pool.weights).max_by_key(|(_slot, weight)| **weight).map(|(slot, _)| slot)
+        });
+        let replay = heaviest.replay(&[vec![detailed()]]).expect("replayed");
         assert_eq!(replay.shares[&AgentId(2)], [0, 1]);
     }
 
     #[test]
-    fn older_policy_gets_the_recorded_key() {
-        let replay = built_in("bounded-hash").replay(&[vec![detailed(); 50]]).expect("replayed");
+    fn policy_without_details_gets_the_recorded_key() {
+        let replay = ComparedPolicy::native("bounded-hash")
+            .replay(&[vec![detailed(); 50]])
+            .expect("replayed");
         assert!(replay.shares.values().any(|[_recorded, replayed]| *replayed == 50), "{replay:?}");
     }
 
@@ -351,13 +354,17 @@ mod tests {
         let prefix = Unrecorded { input: Input::Prefix { block_bytes: 32 }, decisions: 1 };
         assert_eq!(replay.unrecorded, [header, prefix]);
 
-        let replay = built_in("bounded-hash").replay(&[decisions()]).expect("replayed");
+        let replay =
+            ComparedPolicy::native("bounded-hash").replay(&[decisions()]).expect("replayed");
         assert_eq!(replay.unrecorded, [Unrecorded { input: Input::AgentDetails, decisions: 300 }]);
     }
 
     #[test]
     fn avoiding_slow_endpoint_lowers_expected_latency() {
-        let replay = built_in("least-used").replay(&[decisions()]).expect("replayed");
+        let least_used = scripted(Inputs::default(), |pool, _work| {
+            (0..).zip(&pool.totals).min_by_key(|(_slot, total)| **total).map(|(slot, _)| slot)
+        });
+        let replay = least_used.replay(&[decisions()]).expect("replayed");
         assert_eq!(replay.shares[&AgentId(3)], [100, 0]);
         assert_eq!(replay.took[&WorkKind::Call], Took { was_us: 4_000, expected_us: 1_000 });
         assert!(replay.changed >= 100, "{replay:?}");

@@ -16,6 +16,7 @@ pub(crate) struct Scripted {
     choose: Choose,
     /// The work in flight from all nodes, in the order of the slots.
     pub(crate) totals: Vec<i64>,
+    pub(crate) weights: Vec<i64>,
     pub(crate) details: Vec<(Slot, EndpointDetails)>,
     pub(crate) entry_labels: Labels,
 }
@@ -25,7 +26,7 @@ pub(crate) fn scripted(inputs: Inputs, choose: Choose) -> ComparedPolicy {
         name: "scripted".to_owned(),
         state_schema: 1,
         reads_schemas: vec![1],
-        features: vec![Feature::TotalInFlight],
+        features: vec![Feature::TotalInFlight, Feature::Weight],
         batch_max: 1,
     };
     ComparedPolicy::candidate(descriptor.name.clone(), move |_seed| {
@@ -34,6 +35,7 @@ pub(crate) fn scripted(inputs: Inputs, choose: Choose) -> ComparedPolicy {
             inputs: inputs.clone(),
             choose,
             totals: Vec::new(),
+            weights: Vec::new(),
             details: Vec::new(),
             entry_labels: Labels::new(),
         }))
@@ -45,8 +47,10 @@ impl Balancer for Scripted {
         &self.descriptor
     }
 
-    fn replace(&mut self, _revision: u64, _slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
-        self.totals = columns.to_vec();
+    fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
+        let (totals, weights) = columns.split_at(slots.len());
+        self.totals = totals.to_vec();
+        self.weights = weights.to_vec();
         Ok(())
     }
 

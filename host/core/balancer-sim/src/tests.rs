@@ -138,7 +138,9 @@ fn first_slot_policy_ranks_last() {
         let setup = setup(scenario);
         let counts = Arc::new(PickCounts::default());
         let first = move |_| Ok(First::open(&counts, u64::MAX));
-        let contenders = ComparedPolicy::built_in()
+        let contenders = native::NAMES
+            .into_iter()
+            .map(ComparedPolicy::native)
             .chain([ComparedPolicy::candidate("first".to_owned(), first)]);
         let results = contenders.map(|contender| contender.run(&setup, 1).unwrap()).collect();
         let policies = Comparison::new(&setup, 1, results).policies;
@@ -159,30 +161,6 @@ fn adaptive_policy_avoids_slow_endpoint() {
     let fair = to_faulty(Scenario::SlowNode, "round-robin");
     assert!((70_000..140_000).contains(&fair), "about a tenth, whatever happens: {fair}");
     assert!(to_faulty(Scenario::SlowNode, "peak-ewma") < 50_000);
-    assert!(to_faulty(Scenario::FailingNode, "least-used") > 150_000, "seems idle");
-}
-
-#[test]
-fn adaptive_policies_win_when_endpoints_differ() {
-    for scenario in [Scenario::Heterogeneous, Scenario::SlowNode] {
-        let setup = Setup { endpoints: 20, ..setup(scenario) };
-        let contenders: Vec<_> = ComparedPolicy::built_in().collect();
-        let p99_us = |name: &str| {
-            let contender =
-                contenders.iter().find(|contender| contender.name() == name).expect("built in");
-            let figures = contender.run(&setup, 3).unwrap().figures;
-            assert!(name == "round-robin" || figures.errors_ppm.median < 1_000, "{name}");
-            figures.p99_us.median
-        };
-        let behind = p99_us("round-robin");
-        for name in ["peak-ewma", "prequal", "bandit", "least-used"] {
-            let ahead = p99_us(name);
-            assert!(3 * ahead < 2 * behind, "{name}: {ahead} µs, round-robin: {behind} µs");
-        }
-        if scenario == Scenario::Heterogeneous {
-            assert!(p99_us("peak-ewma") < p99_us("least-used"), "latency says more than load");
-        }
-    }
 }
 
 #[test]

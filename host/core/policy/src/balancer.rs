@@ -1,8 +1,8 @@
 //! The balancer interface. A balancer holds endpoints as slots with columns of numeric features,
 //! picks a slot for each request, and observes the outcome of each pick exactly once.
 //!
-//! `wit/balancer` defines the same contract. Components and native policies both implement this
-//! trait, so routers treat them alike.
+//! `wit/balancer` and `wit/batching` define the same contract. Components and native policies both
+//! implement this trait, so routers treat them alike.
 
 use quorate_types::member::Labels;
 use quorate_types::routing::{EndpointDetails, Rejection};
@@ -209,8 +209,8 @@ pub trait Balancer: Send {
     /// Picks a slot for `key`, or `None` if the pool is empty. `cost` estimates the units of work.
     fn pick(&mut self, key: u64, cost: u32) -> Result<Option<Slot>, Fault>;
 
-    /// The optional inputs of a policy that reads details, which `quorate:balancer@0.2.0` added. Only
-    /// such a policy needs the next two methods, and may decline all endpoints.
+    /// The optional inputs of a policy that reads details. Only such a policy needs the next two
+    /// methods, and may decline all endpoints.
     fn inputs(&self) -> Option<&Inputs> {
         None
     }

@@ -1,4 +1,4 @@
-//! The native balancers, one module each, and the sampling and reward code that they share.
+//! The native balancers, one module each.
 
 /// Implements the methods of `Balancer` that only pass on to the fields `descriptor` and `table`.
 /// `$make_row` builds a slot's row from its previous one, if any.
@@ -18,16 +18,6 @@ macro_rules! delegate_to_table {
     };
 }
 
-pub mod bandit;
 pub mod bounded_hash;
-mod choices;
-pub mod least_connections;
-pub mod least_used;
-pub mod load_aware;
 pub mod peak_ewma;
-pub mod prequal;
-pub mod q_learning;
-mod reward;
 pub mod round_robin;
-pub mod softmax;
-pub mod weighted;

@@ -101,18 +101,8 @@ impl<T: Row> EndpointTable<T> {
         &self.rows
     }
 
-    pub(crate) fn rows_mut(&mut self) -> &mut [(Slot, T)] {
-        &mut self.rows
-    }
-
     pub(crate) fn row_mut(&mut self, index: usize) -> Option<&mut (Slot, T)> {
         self.rows.get_mut(index)
-    }
-
-    /// The index of the row with the lowest price. Ties go to the lowest slot.
-    pub(crate) fn cheapest<P: Ord>(&self, price: impl Fn(&T) -> P) -> Option<usize> {
-        let indices = self.rows.iter().enumerate();
-        indices.min_by_key(|(_, (_, row))| price(row)).map(|(index, _)| index)
     }
 
     fn index_of(&self, slot: Slot) -> Option<usize> {

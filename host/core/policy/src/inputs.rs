@@ -60,6 +60,11 @@ pub struct Work<'a> {
 }
 
 impl Inputs {
+    /// Whether the policy reads what a request asks for, and so may know which agents suit it.
+    pub const fn reads_request(&self) -> bool {
+        !(self.attributes.is_empty() && self.headers.is_empty() && self.labels.is_empty())
+    }
+
     /// Checks the limits.
     ///
     /// # Errors

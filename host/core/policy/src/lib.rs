@@ -1,9 +1,8 @@
-//! The policy interfaces and their native reference implementations.
+//! The policy interfaces, and the native policies that answer when a component cannot.
 //!
-//! Most built-in policies exist twice: as a component under `plugins/`, which normally runs, and
-//! here, written for clarity from the same specification (`plugins/<name>/README.md`) with no
-//! shared source. The two agree bit for bit, and the native one is the fallback when the component
-//! fails.
+//! Each native policy is also a component under `plugins/`, which normally runs. The one here is
+//! written for clarity from the same specification (`plugins/<name>/README.md`) with no shared
+//! source, and the two agree bit for bit. Most built-in balancers are only components.
 
 #![forbid(unsafe_code)]
 

@@ -1,33 +1,14 @@
 //! Opens the native balancers by name.
 
 use crate::balancer::{Balancer, Fault, Snapshot};
-use crate::builtin::bandit::{self, Bandit};
 use crate::builtin::bounded_hash::{self, BoundedHash};
-use crate::builtin::least_connections::{self, LeastConnections};
-use crate::builtin::least_used::{self, LeastUsed};
-use crate::builtin::load_aware::{self, LoadAware};
 use crate::builtin::peak_ewma::{self, PeakEwma};
-use crate::builtin::prequal::{self, Prequal};
-use crate::builtin::q_learning::{self, QLearning};
 use crate::builtin::round_robin::{self, RoundRobin};
-use crate::builtin::softmax::{self, Softmax};
-use crate::builtin::weighted::{self, Weighted};
 use crate::config::Config;
 
-/// The built-in policies; each is also a component of the same name.
-pub const NAMES: [&str; 11] = [
-    "round-robin",
-    "least-used",
-    "load-aware",
-    "peak-ewma",
-    "weighted",
-    "least-connections",
-    "prequal",
-    "bounded-hash",
-    "softmax",
-    "q-learning",
-    "bandit",
-];
+/// The built-in balancers that also have a native build: the fallback of all others, the default,
+/// and the one whose keys must stay with their agents while its component is unavailable.
+pub const NAMES: [&str; 3] = ["round-robin", "peak-ewma", "bounded-hash"];
 
 /// The default routing policy.
 pub const DEFAULT: &str = "peak-ewma";
@@ -49,42 +30,10 @@ pub fn open(
         "round-robin" => Some(accept(config, &[], prior, round_robin::STATE_SCHEMA, |_| {
             RoundRobin::open(prior).map(boxed)
         })),
-        "least-used" => Some(accept(config, &[], prior, least_used::STATE_SCHEMA, |_| {
-            LeastUsed::open(prior).map(boxed)
-        })),
-        "load-aware" => Some(accept(config, &[], prior, load_aware::STATE_SCHEMA, |_| {
-            LoadAware::open(prior).map(boxed)
-        })),
-        "softmax" => {
-            Some(accept(config, &["temperature"], prior, softmax::STATE_SCHEMA, |config| {
-                Softmax::open(config, seed, prior).map(boxed)
-            }))
-        }
-        "q-learning" => Some(accept(config, &[], prior, q_learning::STATE_SCHEMA, |_| {
-            QLearning::open(seed, prior).map(boxed)
-        })),
-        "bandit" => Some(accept(config, &["window"], prior, bandit::STATE_SCHEMA, |config| {
-            Bandit::open(config, prior).map(boxed)
-        })),
         "peak-ewma" => {
             let keys = ["choices", "half-life"];
             Some(accept(config, &keys, prior, peak_ewma::STATE_SCHEMA, |config| {
                 PeakEwma::open(config, seed, prior).map(boxed)
-            }))
-        }
-        "weighted" => Some(accept(config, &[], prior, weighted::STATE_SCHEMA, |_| {
-            Weighted::open(prior).map(boxed)
-        })),
-        "least-connections" => {
-            let keys = ["choices"];
-            Some(accept(config, &keys, prior, least_connections::STATE_SCHEMA, |config| {
-                LeastConnections::open(config, seed, prior).map(boxed)
-            }))
-        }
-        "prequal" => {
-            let keys = ["choices", "quantile"];
-            Some(accept(config, &keys, prior, prequal::STATE_SCHEMA, |config| {
-                Prequal::open(config, seed, prior).map(boxed)
             }))
         }
         "bounded-hash" => {
@@ -121,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_built_in_policy_opens_under_its_name() {
+    fn every_native_policy_opens_under_its_name() {
         for name in NAMES {
             let policy = by_name(name, b"", 7).unwrap();
             assert_eq!(policy.describe().name, name);
@@ -148,7 +97,7 @@ mod tests {
     #[test]
     fn state_with_other_schema_is_rejected() {
         let saved = by_name("round-robin", b"", 0).unwrap().save().unwrap();
-        let rejected = open("load-aware", b"", 0, Some(&saved)).unwrap().err();
+        let rejected = open("peak-ewma", b"", 0, Some(&saved)).unwrap().err();
         assert_eq!(rejected, Some(Fault::UnsupportedSchema(round_robin::STATE_SCHEMA)));
     }
 }

@@ -11,7 +11,7 @@ use serde::Serialize;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(tag = "input", rename_all = "kebab-case")]
 pub enum Input {
-    /// The identities, weights, labels and metrics of agents, which older nodes do not record.
+    /// The identities, weights, labels and metrics of agents.
     AgentDetails,
     /// An HTTP header.
     Header {

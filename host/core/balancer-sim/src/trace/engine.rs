@@ -179,7 +179,7 @@ impl Engine<'_> {
             inputs.block_bytes = wanted.block_bytes;
         }
 
-        // A trace has no routing keys, so an older policy gets sequence numbers, as on a node.
+        // A trace has no routing keys, so a policy that reads no details gets sequence numbers.
         node.picks += 1;
         let picked = node.policy.choose(node.picks, &Work { inputs, ..Work::default() })?;
         table::find(node.policy.as_ref(), &node.rows, picked)

@@ -82,7 +82,7 @@ fn runs_are_deterministic_per_seed() {
     let trace: Vec<_> =
         (0..200).map(|nth| request(300 * nth, &[nth % 70, 100 + nth % 70])).collect();
     let setup = TraceSetup { backends: 4, entry_nodes: 3, ..SETUP };
-    let policy = ComparedPolicy::built_in().find(|it| it.name() == "peak-ewma").unwrap();
+    let policy = ComparedPolicy::native("peak-ewma");
 
     let [first, again, other] =
         [4, 4, 5].map(|seed| engine::run(&trace, &setup, &policy, seed).unwrap());

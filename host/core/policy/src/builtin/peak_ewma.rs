@@ -32,6 +32,10 @@ const PENALTY_MIN: u64 = 256;
 const OUTLIER_FACTOR: u64 = 4;
 /// The success of a slot that has had no outlier or failure in its last five replies.
 const TRUSTED_PPM: u64 = 937_500;
+/// A call up to this long spends much of its time between the nodes.
+const SHORT_US: u64 = 10_000;
+/// The penalty at `TRUSTED_PPM`.
+const TRUSTED_PENALTY: u64 = 291;
 /// An estimate is not halved more often than it has bits.
 const HALVINGS_MAX: u64 = 31;
 /// Snapshot sizes in bytes: the header, and each slot.
@@ -221,6 +225,7 @@ impl PeakEwma {
     }
 
     /// Whether a local row has spare capacity, and answers clearly sooner than the remote samples.
+    /// For short calls, it need only be about as fast.
     fn is_near(&self, local: usize, sampled: &[usize]) -> bool {
         let rows = self.table.rows();
         let remote = sampled.iter().map(|index| rows[*index].1).filter(|row| !row.is_local);
@@ -228,10 +233,12 @@ impl PeakEwma {
             remote.filter_map(|row| Some(row.latency_us? >> (self.halvings(row.at) / 4))).min();
         let own = rows[local].1;
         let penalty = own.aged(self.halvings(own.at)).penalty();
-        2 * own.in_flight < own.capacity
-            && own.latency_us.zip(remote_us).is_some_and(|(own_us, remote_us)| {
-                4 * own_us * penalty <= 3 * remote_us * PENALTY_MIN
-            })
+        let Some((own_us, remote_us)) = own.latency_us.zip(remote_us) else { return false };
+
+        let is_sooner = 4 * own_us * penalty <= 3 * remote_us * PENALTY_MIN;
+        let is_equal =
+            remote_us <= SHORT_US && penalty <= TRUSTED_PENALTY && 2 * own_us <= 3 * remote_us;
+        2 * own.in_flight < own.capacity && (is_sooner || is_equal)
     }
 
     /// Returns the sampled index with the lowest price. Ties go to a local slot, then the lowest.

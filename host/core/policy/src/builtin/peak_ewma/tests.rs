@@ -158,14 +158,14 @@ fn corrupt_state_is_rejected() {
     }
 }
 
-/// A pool whose slots have a capacity of 16. The last is local, and the others take 1,000 µs.
-fn pool_with_local(slots: u32, local_us: u64) -> PeakEwma {
+/// A pool whose slots have a capacity of 16. The last is local, and the others take `remote_us`.
+fn pool_with_local(slots: u32, local_us: u64, remote_us: u64) -> PeakEwma {
     let mut policy = pool("", 3, slots);
     let all: Vec<Slot> = (0..slots).collect();
     policy.patch(Feature::Capacity, &all, &vec![16; all.len()]).unwrap();
     policy.patch(Feature::Local, &[slots - 1], &[1]).unwrap();
     for slot in all {
-        end(&mut policy, slot, if slot == slots - 1 { local_us } else { 1_000 }, Outcome::Ok);
+        end(&mut policy, slot, if slot == slots - 1 { local_us } else { remote_us }, Outcome::Ok);
     }
     policy
 }
@@ -177,15 +177,25 @@ fn picks(policy: &mut PeakEwma, count: u32) -> Vec<Slot> {
 }
 
 #[test]
-fn equal_local_slot_wins_only_while_it_is_not_busier() {
-    assert_eq!(picks(&mut pool_with_local(3, 1_000), 6), [2, 0, 1, 2, 0, 1]);
-    assert_eq!(picks(&mut pool_with_local(100, 1_000), 1), [99], "even outside the sample");
-    assert_eq!(picks(&mut pool_with_local(3, 1_100), 1), [0]);
+fn equal_local_slot_wins_long_calls_only_while_it_is_not_busier() {
+    assert_eq!(picks(&mut pool_with_local(3, 20_000, 20_000), 6), [2, 0, 1, 2, 0, 1]);
+    assert_eq!(
+        picks(&mut pool_with_local(100, 20_000, 20_000), 1),
+        [99],
+        "even outside the sample"
+    );
+    assert_eq!(picks(&mut pool_with_local(3, 22_000, 20_000), 1), [0]);
+}
+
+#[test]
+fn short_calls_stay_on_a_local_slot_that_is_about_as_fast() {
+    assert_eq!(picks(&mut pool_with_local(3, 1_500, 1_000), 8), [2; 8]);
+    assert_eq!(picks(&mut pool_with_local(3, 1_501, 1_000), 1), [0]);
 }
 
 #[test]
 fn short_calls_stay_local_up_to_half_the_capacity_and_then_use_the_pool() {
-    let picked = picks(&mut pool_with_local(3, 750), 30);
+    let picked = picks(&mut pool_with_local(3, 750, 1_000), 30);
     assert_eq!(picked[..9], [2, 2, 2, 2, 2, 2, 2, 2, 0]);
     let counts = [0, 1, 2].map(|slot| picked.iter().filter(|it| **it == slot).count());
     assert_eq!(counts, [9, 9, 12]);
@@ -194,7 +204,7 @@ fn short_calls_stay_local_up_to_half_the_capacity_and_then_use_the_pool() {
 #[test]
 fn local_slot_that_fails_or_slows_down_is_left() {
     for (latency_us, outcome) in [(10, Outcome::Error), (5_000, Outcome::Ok)] {
-        let mut policy = pool_with_local(3, 500);
+        let mut policy = pool_with_local(3, 500, 1_000);
         (0..4).for_each(|_time| end(&mut policy, 2, latency_us, outcome));
         assert_eq!(picks(&mut policy, 2), [0, 1], "{outcome:?}");
     }
