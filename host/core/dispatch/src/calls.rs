@@ -56,6 +56,7 @@ mod waiting;
 use backlog::{Backlog, Pass};
 pub use delivery::Delivery;
 pub use parsing::BodyToParse;
+use parsing::Decoding;
 use refusals::{Refusals, Rests};
 use reply::ReplyProgress;
 use routing::{RoutingInputs, key_of};
@@ -224,6 +225,7 @@ pub struct Calls {
     /// The end of each delay that the failure policy has asked for.
     waiting: Deadlines<CallId>,
     backlog: Backlog,
+    decoding: Decoding,
     rests: Rests,
     /// The requirements of the latest call, which the next one usually shares.
     latest: Arc<Requirements>,
@@ -259,6 +261,7 @@ impl Calls {
             deadlines: Deadlines::default(),
             waiting: Deadlines::default(),
             backlog: Backlog::default(),
+            decoding: Decoding::default(),
             rests: Rests::default(),
             latest: Arc::default(),
             pools: Versions::from(policy).into(),
@@ -327,6 +330,11 @@ impl Calls {
         self.pools.set_scopes(now, scopes);
         self.version_stats.set_scopes(scopes);
         self.recorder.set_scopes(scopes);
+    }
+
+    /// Makes calls wait until a time, because the policies may be out of date.
+    pub const fn hold_until(&mut self, until: Time) {
+        self.pools.hold_until(until);
     }
 
     /// Reopens the pools of a component that has arrived to replace its native fallback. The

@@ -20,7 +20,8 @@
 pub mod calls;
 pub mod canary_analysis;
 mod departures;
-pub mod endpoints;
+pub mod encoding;
+mod endpoints;
 pub mod failure;
 pub mod policy_loader;
 mod policy_state;
@@ -30,6 +31,8 @@ pub mod recorder;
 pub mod registry;
 pub mod router;
 pub mod scopes;
+#[cfg(test)]
+mod test_policies;
 pub mod traffic;
 pub mod version_stats;
 pub mod versions;

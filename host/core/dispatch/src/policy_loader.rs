@@ -2,8 +2,11 @@
 //! supplies a component with a native fallback; the simulator supplies either kind.
 
 use quorate_policy::failure::{self, FailurePolicy};
-use quorate_policy::{Balancer, Descriptor, Fault, Feature, Inputs, Observation, Slot, Snapshot};
+use quorate_policy::{
+    Balancer, Decision, Descriptor, Fault, Feature, Inputs, Observation, Slot, Snapshot, Work,
+};
 use quorate_types::policy_slot::OnError;
+use quorate_types::routing::Rejection;
 use quorate_types::{Digest, PolicyEpoch};
 
 /// A reference to the policy that is activated in a slot.
@@ -21,13 +24,23 @@ pub struct PolicyRef {
     pub config: Vec<u8>,
     /// The handling of a request on which a balancer fails.
     pub on_error: OnError,
+    /// Whether this is a withdrawn balancer. It has no component, and rejects every request.
+    pub is_withdrawn: bool,
 }
 
 impl PolicyRef {
     /// Whether both are one component with one configuration, whatever their epochs.
     pub fn is_same_as(&self, other: &Self) -> bool {
         (&self.name, &self.digest, &self.config) == (&other.name, &other.digest, &other.config)
-            && self.on_error == other.on_error
+            && (self.on_error, self.is_withdrawn) == (other.on_error, other.is_withdrawn)
+    }
+
+    /// Opens a balancer with `open`, unless it is withdrawn.
+    pub(crate) fn instance(
+        &self,
+        open: impl FnOnce() -> Box<dyn GuardedPolicy>,
+    ) -> Box<dyn GuardedPolicy> {
+        if self.is_withdrawn { Box::new(UnavailablePolicy::new(self, false)) } else { open() }
     }
 }
 
@@ -156,12 +169,14 @@ impl GuardedPolicy for Native {
     }
 }
 
-/// Stands in for a component that cannot be opened, and whose fallback must not pick.
+/// Stands in for a component whose fallback must not pick. Work waits for a component that cannot
+/// be opened, and is rejected for one that is withdrawn.
 #[derive(Debug)]
 pub struct UnavailablePolicy {
     descriptor: Descriptor,
     inputs: Inputs,
     has_failed: bool,
+    is_withdrawn: bool,
 }
 
 impl UnavailablePolicy {
@@ -174,7 +189,9 @@ impl UnavailablePolicy {
             features: Vec::new(),
             batch_max: 1,
         };
-        Self { descriptor, inputs: Inputs::default(), has_failed }
+        let is_withdrawn = policy.is_withdrawn;
+        let inputs = Inputs { may_reject: is_withdrawn, ..Inputs::default() };
+        Self { descriptor, inputs, has_failed, is_withdrawn }
     }
 }
 
@@ -190,6 +207,14 @@ impl Balancer for UnavailablePolicy {
     }
     fn pick(&mut self, _key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
         Err(Fault::Unavailable(0))
+    }
+    fn decide(&mut self, _key: u64, _work: &Work<'_>) -> Result<Decision, Fault> {
+        if !self.is_withdrawn {
+            return Err(Fault::Unavailable(0));
+        }
+        let message = "the routing policy was withdrawn, and no other has been applied; see \
+                       `quorate policy ls`";
+        Ok(Decision::Reject(Rejection::new(503, message, None)))
     }
     fn inputs(&self) -> Option<&Inputs> {
         Some(&self.inputs)

@@ -230,7 +230,7 @@ impl Pool {
         saved: Option<&(Snapshot, BTreeSet<u32>)>,
         open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn GuardedPolicy>,
     ) -> Version {
-        let instance = open(policy, saved.map(|(state, _marks)| state));
+        let instance = policy.instance(|| open(policy, saved.map(|(state, _marks)| state)));
         let inherited = saved.filter(|_saved| instance.restored_state());
         let earlier = inherited.map(|(_state, marks)| marks.clone()).unwrap_or_default();
         let router = Router::new(instance, self.batch, &self.table);
@@ -255,7 +255,7 @@ impl Pool {
         open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn GuardedPolicy>,
     ) {
         for Version { id, earlier, policy, router } in &mut self.versions {
-            if !router.resume(&self.table, |saved| open(policy, saved)) {
+            if !router.resume(&self.table, |saved| policy.instance(|| open(policy, saved))) {
                 self.marks += 1;
                 (*id, *earlier) = (self.marks, BTreeSet::new());
             }

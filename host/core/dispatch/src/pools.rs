@@ -87,6 +87,8 @@ pub struct Pools {
     scopes: Scopes,
     /// The components that are not loaded yet, and when work first waited for each.
     loading: BTreeMap<Digest, Time>,
+    /// Until this time, all work waits because the versions may be out of date.
+    held_until: Time,
     /// Increases with each change of the versions.
     versions_revision: u64,
     /// The time at which the next outdated pool switches, or `None` if no open pool is outdated.
@@ -115,6 +117,11 @@ impl Pools {
         &self.scopes
     }
 
+    /// Makes all work wait until a time. An earlier time ends the wait.
+    pub const fn hold_until(&mut self, until: Time) {
+        self.held_until = until;
+    }
+
     /// Whether work should wait for its policy's component, as after a restart. The native fallback
     /// would ignore the rules of a policy that excludes agents.
     pub fn is_loading(
@@ -123,6 +130,10 @@ impl Pools {
         wanted: &Requirements,
         source: &dyn PolicySource,
     ) -> bool {
+        if now < self.held_until {
+            return true;
+        }
+
         let scope = self.scopes.resolve(wanted);
         let digest =
             scope.map_or(self.versions.active.digest, |scope| scope.versions.active.digest);

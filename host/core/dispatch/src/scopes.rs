@@ -51,7 +51,7 @@ pub struct ScopedVersions {
 pub struct Scopes(Arc<[ScopedVersions]>);
 
 fn is_inherited(policy: &PolicyRef) -> bool {
-    policy.digest == Digest::default()
+    policy.digest == Digest::default() && !policy.is_withdrawn
 }
 
 impl Scopes {

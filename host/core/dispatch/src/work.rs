@@ -13,8 +13,14 @@ use quorate_types::replay::WorkKind;
 use quorate_types::routing::WorkInputs;
 use quorate_types::task::LABEL_FAIRNESS_KEY;
 
+use crate::encoding::DecodeError;
+
 /// A call's body, as it was parsed for the policies with these inputs.
-pub type ParsedBody = (Arc<Inputs>, BodyFields);
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ParsedBody {
+    pub(crate) wanted: Arc<Inputs>,
+    pub(crate) fields: Result<BodyFields, DecodeError>,
+}
 
 /// The work that needs an agent.
 #[derive(Clone, Copy, Debug, Default)]
@@ -63,12 +69,12 @@ impl<'a> WorkItem<'a> {
     }
 
     fn body_fields(&self, wanted: &Inputs) -> Cow<'a, BodyFields> {
-        match self.parsed.iter().find(|(inputs, _fields)| **inputs == *wanted) {
-            Some((_inputs, fields)) => Cow::Borrowed(fields),
+        match self.parsed.iter().find(|parsed| *parsed.wanted == *wanted) {
+            Some(ParsedBody { fields: Ok(fields), .. }) => Cow::Borrowed(fields),
             None if wanted.reads_json() && self.kind == WorkKind::Task => {
                 Cow::Owned(BodyFields::read(wanted, self.input))
             }
-            None => Cow::Owned(BodyFields::default()),
+            Some(_) | None => Cow::Owned(BodyFields::default()),
         }
     }
 

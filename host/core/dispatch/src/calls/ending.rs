@@ -138,6 +138,7 @@ impl Calls {
     pub(super) fn remove(&mut self, id: CallId) -> Option<Box<Call>> {
         self.deadlines.cancel(id);
         self.waiting.cancel(id);
+        self.decoding.cancel(id);
         let call = self.calls.remove(&id)?;
         self.backlog.remove(&call.wanted, id);
         Some(call)

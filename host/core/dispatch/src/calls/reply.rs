@@ -22,7 +22,7 @@ pub(super) struct ReplyProgress {
     /// The part of `bytes` that the caller has read.
     read_bytes: u64,
     has_head: bool,
-    /// Whether the agent waits for the caller to read. Other agents may be on older nodes.
+    /// Whether the agent waits for the caller to read.
     is_paced: bool,
     /// The arrival of the first byte of a paced reply.
     pub(super) first_byte_at: Option<Time>,

@@ -98,7 +98,11 @@ impl Calls {
         if let Some(unparsed) = call.parse_for(pool) {
             call.is_parsing = true;
             self.backlog.remove(&call.wanted, id);
-            self.effects.push_back(CallEffect::Parse(id, unparsed));
+            self.start_parsing(id, unparsed);
+            return Ok(());
+        }
+        if let Some(rejection) = call.decode_failure_for(now, pool) {
+            self.reject(now, id, rejection, cx);
             return Ok(());
         }
 

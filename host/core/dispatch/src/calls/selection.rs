@@ -149,8 +149,8 @@ impl Selector<'_> {
             .find_map(|it| self.pool.table().candidate(it).cloned())
     }
 
-    /// Asks the balancer until it names an agent that is not `excluded`. An older one cannot be told
-    /// which slots to skip, and its other choices are closed as unused.
+    /// Asks the balancer until it names an agent that is not `excluded`. One that reads no details
+    /// cannot be told which slots to skip, and its other choices are closed as unused.
     fn ask(&mut self, excluded: &Agents) -> Result<Choice, NoPick> {
         let table = self.pool.table();
         let slots = excluded.iter().filter_map(|agent| table.slot_of(*agent));

@@ -17,6 +17,7 @@ use crate::failure::Failures;
 use crate::policy_loader::NativeSource;
 use crate::pools::OPEN_POOLS_MAX;
 use crate::registry::Entry;
+use crate::test_policies::{TestSource, balancers};
 use crate::versions::is_in_share;
 
 const CALL: CallId = CallId(1);

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation};
 
 use super::*;
-use crate::policy_loader::{NativeSource, PolicySource as _};
+use crate::policy_loader::PolicySource as _;
+use crate::test_policies::TestSource;
 use crate::versions::SecondaryVersion;
 
 fn policy(name: &str, epoch: u64) -> PolicyRef {
@@ -15,7 +16,7 @@ fn policy(name: &str, epoch: u64) -> PolicyRef {
 }
 
 fn open(policy: &PolicyRef, saved: Option<&Snapshot>) -> Box<dyn GuardedPolicy> {
-    NativeSource.open(policy, 7, saved)
+    TestSource.open(policy, 7, saved)
 }
 
 fn pool(versions: &Versions, agents: u64) -> Pool {
@@ -41,13 +42,13 @@ fn successor_restores_predecessor_state() {
     let newer = PolicyRef { config: b"{}".to_vec(), ..policy("round-robin", 2) };
     pool.set_versions(&newer.clone().into(), open);
     assert_eq!(route_one(&mut pool, None), (3, 2), "the state was restored");
-    pool.set_versions(&policy("least-used", 3).into(), open);
+    pool.set_versions(&policy("peak-ewma", 3).into(), open);
     assert_eq!(route_one(&mut pool, None).1, 3, "incompatible state is ignored");
 }
 
 #[test]
 fn canary_decides_its_share_and_both_versions_learn() {
-    let (old, new) = (policy("round-robin", 1), policy("least-used", 2));
+    let (old, new) = (policy("round-robin", 1), policy("lowest-in-flight", 2));
     let mut pool = pool(&with_secondary(old.clone(), new.clone(), 500_000), 4);
     let epochs: Vec<u64> = (0..1000).map(|key| route_one(&mut pool, Some(key)).1).collect();
     let tried = epochs.iter().filter(|epoch| **epoch == 2).count();
@@ -65,7 +66,8 @@ fn canary_decides_its_share_and_both_versions_learn() {
 
 #[test]
 fn equal_in_flight_policies_agree() {
-    let mut pool = pool(&with_secondary(policy("least-used", 1), policy("least-used", 2), 0), 3);
+    let mut pool =
+        pool(&with_secondary(policy("lowest-in-flight", 1), policy("lowest-in-flight", 2), 0), 3);
     for _call in 0..9 {
         let choice = pool.choose(Some(1), 0).expect("non-empty pool");
         assert!(choice.shadow.is_some_and(|shadow| shadow.same), "{choice:?}");
@@ -76,7 +78,7 @@ fn equal_in_flight_policies_agree() {
 fn choice_can_be_closed_after_version_change() {
     let mut pool = pool(&policy("round-robin", 1).into(), 2);
     let choice = pool.choose(None, 0).expect("non-empty pool");
-    pool.set_versions(&policy("least-used", 2).into(), open);
+    pool.set_versions(&policy("lowest-in-flight", 2).into(), open);
     assert_eq!(pool.in_flight(choice.candidate.agent), 1);
     pool.close(choice.decided, 100, Outcome::Ok);
     assert_eq!(pool.in_flight(choice.candidate.agent), 0);

@@ -69,7 +69,7 @@ impl Entrance {
         let head = RequestHead::new(self.method.to_owned(), String::new(), None, Vec::new());
         let http = Some(Box::new(Passthrough { head, blob: None }));
         let spec = CallSpec { http, deadline_ms: 600_000, ..spec(self.method == "GET") };
-        let cx = &mut ctx(&self.registry, &NativeSource, &mut self.failures);
+        let cx = &mut ctx(&self.registry, &TestSource, &mut self.failures);
         self.calls.start(self.now, CallId(self.started), spec, cx);
     }
 
@@ -94,7 +94,7 @@ impl Entrance {
     fn advance(&mut self) {
         self.now += STEP;
         let now = self.now;
-        let cx = &mut ctx(&self.registry, &NativeSource, &mut self.failures);
+        let cx = &mut ctx(&self.registry, &TestSource, &mut self.failures);
         for (_due, attempt, server, response) in self.running.extract_if(.., |it| it.0 <= now) {
             let mark = response.pause_ms.map(|ms| (HEADER_REFUSED.to_owned(), ms.to_string()));
             let head = Box::new(ResponseHead::new(response.status, Vec::from_iter(mark)));
@@ -143,7 +143,7 @@ fn server_that_answers_4xx_at_once_gets_at_most_its_even_share() {
 
 #[test]
 fn refused_post_moves_on_under_any_balancer() {
-    for balancer in quorate_policy::native::NAMES {
+    for balancer in balancers() {
         let mut node = Entrance::new(4, balancer);
         node.serve(400, 40, |server| if server == 1 { refusal(429, 0) } else { OK });
         assert_eq!((node.answers.len(), node.failed()), (400, 0), "{balancer}");
@@ -178,14 +178,14 @@ fn server_rests_for_its_retry_after() {
 
 #[test]
 fn request_tries_one_server_while_all_rest() {
-    let mut node = Entrance::new(3, "least-used");
+    let mut node = Entrance::new(3, "lowest-total-in-flight");
     node.serve(5, 1, |_server| refusal(429, 30_000));
     assert_eq!((node.attempts.len(), node.failed()), (3 + 4, 5));
 }
 
 #[test]
 fn server_that_recovers_is_found_while_all_rest() {
-    let mut node = Entrance::new(3, "least-used");
+    let mut node = Entrance::new(3, "lowest-total-in-flight");
     node.serve(1, 1, |_server| refusal(503, 60_000));
 
     node.serve(20, 1, |server| if server == 3 { OK } else { refusal(503, 60_000) });
@@ -194,7 +194,7 @@ fn server_that_recovers_is_found_while_all_rest() {
 
 #[test]
 fn retries_try_every_server_before_any_again() {
-    for balancer in quorate_policy::native::NAMES {
+    for balancer in balancers() {
         let mut node = Entrance::new(3, balancer);
         node.method = "GET";
         node.serve(1, 1, |_server| at_once(503));
@@ -232,8 +232,8 @@ fn server_that_stays_slow_is_avoided() {
 }
 
 #[test]
-fn least_used_counts_other_nodes_calls_and_each_of_its_own() {
-    let mut node = Entrance::new(2, "least-used");
+fn total_in_flight_counts_other_nodes_calls_and_each_of_its_own() {
+    let mut node = Entrance::new(2, "lowest-total-in-flight");
     let busy = |in_flight| LoadSample { in_flight, ..LoadSample::default() };
     node.registry.set_readings([(AgentId(1), busy(30)), (AgentId(2), busy(20))]);
 

@@ -46,11 +46,7 @@ impl Router {
     }
 
     fn step(&mut self, step: impl FnOnce(&mut Calls, Time, &mut CallCtx<'_>)) {
-        step(
-            &mut self.calls,
-            self.now,
-            &mut ctx(&self.registry, &NativeSource, &mut self.failures),
-        );
+        step(&mut self.calls, self.now, &mut ctx(&self.registry, &TestSource, &mut self.failures));
         while let Some(effect) = self.calls.poll_effect() {
             match effect {
                 CallEffect::Dispatch { call, attempt, agent, .. } => {
@@ -156,7 +152,7 @@ fn requeue_retries_at_once_and_give_up_reports_the_error() {
 
 #[test]
 fn retry_avoids_the_failed_agent_unless_it_is_alone() {
-    for balancer in quorate_policy::native::NAMES {
+    for balancer in balancers() {
         let mut router = Router::new(3, balancer, Scripted::planning(&[RETRY]).handler());
         let agents = router.serve(1, true, |_any| true);
         assert!(agents.windows(2).all(|pair| pair[0] != pair[1]), "{balancer}: {agents:?}");
@@ -230,7 +226,7 @@ fn failed_probe_without_another_ejection_closes_the_breaker() {
 
 #[test]
 fn one_failing_agent_of_ten_fails_under_one_percent_of_calls() {
-    for balancer in quorate_policy::native::NAMES {
+    for balancer in balancers() {
         for idempotent in [false, true] {
             let mut router = Router::new(10, balancer, handler());
             router.serve(2_000, idempotent, |agent| agent == 1);

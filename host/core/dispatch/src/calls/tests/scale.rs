@@ -14,7 +14,7 @@ struct Counts {
     patched_rows: AtomicUsize,
 }
 
-/// Native policies that count their instances and what reaches them.
+/// Policies that count their instances and what reaches them.
 #[derive(Default)]
 pub(super) struct Metered(Arc<Counts>);
 
@@ -34,7 +34,7 @@ impl PolicySource for Metered {
         saved: Option<&Snapshot>,
     ) -> Box<dyn GuardedPolicy> {
         self.0.instances.fetch_add(1, Ordering::Relaxed);
-        let mut native = NativeSource.open(policy, seed, saved);
+        let mut native = TestSource.open(policy, seed, saved);
         let descriptor = native.balancer().describe().clone();
         Box::new(MeteredPolicy(native, Arc::clone(&self.0), descriptor))
     }
@@ -145,7 +145,7 @@ impl Node {
 
 #[test]
 fn work_per_call_does_not_grow_with_the_pool() {
-    for policy in ["peak-ewma", "prequal"] {
+    for policy in ["peak-ewma", "lowest-latency-us"] {
         let mut node = Node::new(policy);
         (1..=10_000).for_each(|agent| node.register(agent, &["echo"]));
         for number in 0..1_000 {
@@ -180,7 +180,7 @@ fn thousand_capabilities_keep_their_policy_state_in_few_instances() {
 
 #[test]
 fn parked_pool_still_counts_its_open_calls() {
-    let mut node = Node::new("least-used");
+    let mut node = Node::new("lowest-total-in-flight");
     (1..=2).for_each(|agent| node.register(agent, &["slow"]));
     assert_eq!(node.start(&["slow"]), Some(1));
     for number in 0..3 * OPEN_POOLS_MAX as u64 {
@@ -193,7 +193,7 @@ fn parked_pool_still_counts_its_open_calls() {
 
 #[test]
 fn pool_of_several_capabilities_follows_its_agents() {
-    let mut node = Node::new("load-aware");
+    let mut node = Node::new("lowest-load");
     node.register(1, &["a"]);
     node.register(2, &["b"]);
     assert_eq!(node.start(&["a", "b"]), None);

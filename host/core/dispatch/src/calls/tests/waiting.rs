@@ -207,6 +207,35 @@ fn calls_that_are_always_declined_hold_up_no_others() {
 }
 
 #[test]
+fn few_bodies_are_decoded_at_once_and_a_cancelled_one_is_skipped() {
+    let inputs = Inputs { attributes: vec!["body:/model".to_owned()], ..Inputs::default() };
+    let source = TokenBucket(Arc::new(AtomicU32::new(9)), inputs);
+    let (mut calls, registry) = calls();
+    let mut failures = handler();
+    let cx = &mut ctx(&registry, &source, &mut failures);
+    let headers = vec![("content-encoding".to_owned(), "gzip".to_owned())];
+    let head = RequestHead::new("POST".to_owned(), String::new(), None, headers);
+    let http = Some(Box::new(Passthrough { head, blob: None }));
+    let request = CallSpec { http, body: "not gzip".into(), ..spec(false) };
+
+    for id in 1..=4 {
+        calls.start(NOW, CallId(id), request.clone(), cx);
+    }
+    let Some(CallEffect::Parse(CallId(1), body)) = calls.poll_effect() else { panic!("no parse") };
+    assert!(matches!(calls.poll_effect(), Some(CallEffect::Parse(CallId(2), _))));
+    assert_eq!(calls.poll_effect(), None);
+
+    // The first call's thread is still at work.
+    calls.cancel(NOW, CallId(1), cx.failures);
+    calls.cancel(NOW, CallId(3), cx.failures);
+    assert_eq!(calls.poll_effect(), None);
+
+    calls.on_parsed(NOW, CallId(1), body.parse(), cx);
+    assert!(matches!(calls.poll_effect(), Some(CallEffect::Parse(CallId(4), _))));
+    assert_eq!(calls.poll_effect(), None);
+}
+
+#[test]
 fn large_body_is_parsed_elsewhere_and_a_missing_one_gets_429() {
     let inputs = Inputs { attributes: vec!["body:/model".to_owned()], ..Inputs::default() };
     let source = TokenBucket(Arc::new(AtomicU32::new(9)), inputs);
