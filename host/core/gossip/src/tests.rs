@@ -18,6 +18,11 @@ fn put(key: &str, value: &str) -> GossipWrite {
     GossipWrite::put(key, value.to_owned())
 }
 
+/// A put by a writer that has read none of the key's values.
+fn sibling(key: &str, value: &str) -> GossipWrite {
+    put(key, value).replacing(Clock::default())
+}
+
 impl Mesh {
     fn of(nodes: usize) -> Self {
         Self::new(nodes, GossipConfig::default(), 1)

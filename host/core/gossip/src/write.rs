@@ -26,7 +26,7 @@ pub(crate) fn applied(old: &Entry, write: &GossipWrite, dot: Dot, now: Time, wal
         // The request's buffer may be far larger than the value.
         Sibling { dot, value: bytes::Bytes::copy_from_slice(&value.0), lww, expires }
     });
-    let replaces_all = write.lww || write.delete && write.clock.is_none();
+    let replaces_all = write.lww || write.clock.is_none();
     let is_repeated = |old: &Sibling| {
         let is_outlived = expires.is_none_or(|new| old.expires.is_some_and(|old| old <= new));
         old.lww.is_none() && is_outlived && new.as_ref().is_some_and(|new| new.value == old.value)
@@ -94,7 +94,7 @@ pub(crate) fn check_limits(
     {
         let next = format!(
             "a key holds at most {SIBLINGS_MAX} siblings of {} KiB together, so read the key and \
-             pass its clock, or write with last-writer-wins",
+             pass its clock, or replace them all by writing without a clock",
             SIBLINGS_BYTES_MAX >> 10
         );
         return full(format!("gossip key `{key}`"), next);

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_ledger::{AgentFeed, FEATURE_LEVEL_FAILURE_HANDLING, Ledger};
+use quorate_ledger::{AgentFeed, Ledger};
 use quorate_signing::attestation;
 use quorate_types::agent::Promote;
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
@@ -79,6 +79,8 @@ pub(crate) struct Agents {
     /// The source of call nonces, and of a new `boot` id after this node is fenced.
     rng: Rng,
     register_node_at: Option<Time>,
+    /// The incarnation that the log has assigned, while its agents wait for the initial raise.
+    waiting_incarnation: Option<Incarnation>,
     records: AgentFeed,
     /// The previous state of each group.
     applied: BTreeMap<GroupId, Arc<Ledger>>,
@@ -101,6 +103,7 @@ impl Agents {
             boot: config.boot,
             rng,
             register_node_at: None,
+            waiting_incarnation: None,
             records: AgentFeed::default(),
             applied: BTreeMap::new(),
             promotions_seen: None,
@@ -239,7 +242,8 @@ impl Agents {
     fn on_node_registered(&mut self, cx: &mut Ctx<'_>, result: OpResult) {
         let error = match result {
             Ok(Response::NodeUp(incarnation)) => {
-                return self.hosted.on_node_registered(cx, incarnation);
+                self.waiting_incarnation = Some(incarnation);
+                return self.start_incarnation(cx);
             }
             Ok(other) => OperationError::Refused(unexpected(&other)),
             Err(error) => error,
@@ -252,12 +256,26 @@ impl Agents {
         self.register_node_at = Some(cx.now.mono + RETRY_DELAY);
     }
 
+    fn start_incarnation(&mut self, cx: &mut Ctx<'_>) {
+        if !cx.view.system().needs_initial_raise()
+            && let Some(incarnation) = self.waiting_incarnation.take()
+        {
+            self.hosted.on_node_registered(cx, incarnation);
+        }
+    }
+
+    /// Whether this node has applied its own start, and so every entry before it.
+    pub(crate) fn has_applied_start(&self, cx: &Ctx<'_>) -> bool {
+        cx.view.node(cx.config.node).is_some_and(|node| node.boot == self.boot)
+    }
+
     fn is_fenced(&self, cx: &Ctx<'_>) -> bool {
         self.node_incarnation().is_some_and(|own| cx.has_node_ended(cx.config.node, own))
     }
 
     /// Starts and stops work according to the entries that a group applied.
     pub(crate) fn on_applied(&mut self, cx: &mut Ctx<'_>, group: GroupId, events: &[EventKind]) {
+        self.start_incarnation(cx);
         if group == GroupId::SYSTEM && self.is_fenced(cx) {
             tracing::warn!(node = %cx.config.node, "this node was declared down; registering again");
             self.hosted.on_fenced(cx);
@@ -273,11 +291,7 @@ impl Agents {
             let changes = self.records.poll(ledger);
             changes.iter().for_each(|change| self.moves.on_record_changed(cx, change));
             changes.iter().for_each(|change| self.external.on_record_changed(cx, change));
-            let mut changed: Vec<_> = changes.iter().map(|change| change.id).collect();
-            if before.as_ref().is_none_or(|it| it.feature_level() != ledger.feature_level()) {
-                changed.extend(self.hosted.registered());
-            }
-            for agent in changed {
+            for agent in changes.iter().map(|change| change.id) {
                 self.hosted.on_record_changed(cx, agent);
                 self.external.reject_ended_polls(cx, agent);
             }
@@ -314,14 +328,11 @@ impl Agents {
     }
 
     fn report_promotions(&mut self, cx: &mut Ctx<'_>) {
-        if !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
-            return;
-        }
         let system = cx.view.system();
         // Entries before this node's own registration are replayed history.
-        let own = cx.view.node(cx.config.node).filter(|node| node.boot == self.boot);
         let seen = self.promotions_seen;
-        self.promotions_seen = (seen.is_some() || own.is_some()).then(|| system.index());
+        self.promotions_seen =
+            (seen.is_some() || self.has_applied_start(cx)).then(|| system.index());
         let Some(seen) = seen else { return };
         for promoted in system.promotions_after(seen) {
             let (agent, reason) = (promoted.agent, promoted.reason.clone());

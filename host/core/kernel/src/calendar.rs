@@ -16,22 +16,16 @@ use jiff::{Timestamp, ZonedDateTime};
 
 use quorate_ledger::Schedule;
 use quorate_types::error::check_size;
-use quorate_types::schedule::ScheduleDefinition;
+use quorate_types::schedule::ScheduleSpec;
 use quorate_types::{RequestError, Time, cron};
 
-use crate::context::needs_upgrade;
-
 const TEXT_BYTES_MAX: usize = 256;
-/// The level from which every node can evaluate full names, wrapping ranges and `@every`.
-pub(crate) const FEATURE_LEVEL_CRON_EXTENSIONS: u32 = 18;
 /// Ten years. A much longer interval would put the first firing beyond the range of a time.
 const INTERVAL_MAX: Duration = Duration::from_secs(3_650 * 86_400);
 
 pub(crate) struct Calendar {
     rule: Rule,
     zone: TimeZone,
-    /// Whether the expression needs [`FEATURE_LEVEL_CRON_EXTENSIONS`].
-    is_extended: bool,
 }
 
 enum Rule {
@@ -90,23 +84,21 @@ fn invalid_cron(cron: &str, cause: &str) -> RequestError {
 }
 
 /// Validates a schedule's cron expression and time zone, as a leader does at the civil time `now`.
-pub fn check_calendar(spec: &ScheduleDefinition, now: Time) -> Result<(), RequestError> {
-    Calendar::check(spec, now, FEATURE_LEVEL_CRON_EXTENSIONS)
+pub fn check_calendar(spec: &ScheduleSpec, now: Time) -> Result<(), RequestError> {
+    Calendar::check(spec, now)
 }
 
 impl Calendar {
     /// Fails with the name of the invalid field.
-    pub(crate) fn of(spec: &ScheduleDefinition) -> Result<Self, RequestError> {
+    pub(crate) fn of(spec: &ScheduleSpec) -> Result<Self, RequestError> {
         let (cron, zone) = (&spec.cron, &spec.time_zone);
         check_size("the field `cron`", cron.len(), TEXT_BYTES_MAX)?;
         check_size("the field `time_zone`", zone.len(), TEXT_BYTES_MAX)?;
         if !cron.is_ascii() {
             return Err(invalid_cron(cron, "the expression is not ASCII"));
         }
-        // A standard expression is never rewritten, so nodes of every level evaluate it alike.
-        let standard = Rule::standard(cron);
-        let is_extended = standard.is_err();
-        let rule = standard.or_else(|_error| Rule::extended(cron))?;
+        // A standard expression is never rewritten, so a stored schedule keeps its firings.
+        let rule = Rule::standard(cron).or_else(|_error| Rule::extended(cron))?;
         let found = TimeZoneDatabase::bundled().get(zone).ok().filter(|zone| !zone.is_unknown());
         let zone = found.ok_or_else(|| {
             RequestError::Invalid(format!(
@@ -114,21 +106,12 @@ impl Calendar {
                  such as `Europe/Berlin` or `UTC`"
             ))
         })?;
-        Ok(Self { rule, zone, is_extended })
+        Ok(Self { rule, zone })
     }
 
-    /// Checks a new schedule, which must have a firing after `now`, and which every node of a
-    /// cluster at feature level `level` must be able to evaluate.
-    pub(crate) fn check(
-        spec: &ScheduleDefinition,
-        now: Time,
-        level: u32,
-    ) -> Result<(), RequestError> {
-        let calendar = Self::of(spec)?;
-        match calendar.next_after(now) {
-            Some(_first) if calendar.is_extended && level < FEATURE_LEVEL_CRON_EXTENSIONS => Err(
-                needs_upgrade("a cron expression with a full name, a wrapping range or `@every`"),
-            ),
+    /// Checks a new schedule, which must have a firing after `now`.
+    pub(crate) fn check(spec: &ScheduleSpec, now: Time) -> Result<(), RequestError> {
+        match Self::of(spec)?.next_after(now) {
             Some(_first) => Ok(()),
             None => Err(invalid_cron(&spec.cron, "no future time matches the expression")),
         }
@@ -176,12 +159,12 @@ impl Calendar {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{TaskDefinition, parse};
+    use quorate_types::{TaskSpec, parse};
 
     use super::*;
 
-    fn spec(cron: &str, zone: &str) -> ScheduleDefinition {
-        let mut spec = ScheduleDefinition::new("test", cron, TaskDefinition::default());
+    fn spec(cron: &str, zone: &str) -> ScheduleSpec {
+        let mut spec = ScheduleSpec::new("test", cron, TaskSpec::default());
         spec.time_zone = zone.to_owned();
         spec
     }
@@ -297,8 +280,7 @@ mod tests {
     #[test]
     fn invalid_schedule_is_refused_with_the_name_of_its_field() {
         let now = parse::time("2026-01-01T00:00:00Z").expect("a time");
-        let level = FEATURE_LEVEL_CRON_EXTENSIONS;
-        let error = |cron, zone| Calendar::check(&spec(cron, zone), now, level).expect_err(cron);
+        let error = |cron, zone| Calendar::check(&spec(cron, zone), now).expect_err(cron);
         let never = ["0 0 30 2 *", "0 0 0 1 1 * 2020"];
         let malformed = ["", "* * *", "60 * * * *", "*/0 * * * *", "@reboot", "é * * * *"];
         let extended = ["@every", "@every 0s", "@every 9999d", "0 25-2 * * *", "0 0 * * Mondays"];

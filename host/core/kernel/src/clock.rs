@@ -124,15 +124,14 @@ impl LedgerClock {
         self.origin.apply(mono)
     }
 
-    /// Follows the ledger and the cluster's time `civil`. Unless steps can be logged, ledger time
-    /// has to make a jump forward itself.
-    pub(crate) fn follow(&mut self, mono: Time, civil: Time, ledger: &Ledger, can_step: bool) {
+    /// Follows the ledger and the cluster's time `civil`.
+    pub(crate) fn follow(&mut self, mono: Time, civil: Time, ledger: &Ledger) {
         let offset = ledger.clock_offset();
         let target = ClockOffset::between(mono, offset.undo(civil));
         // A new leader may not have applied the steps of earlier leaders yet.
         if self.offset.replace(offset) != Some(offset) && self.proposed_at.is_none() {
             self.origin = target;
-        } else if !can_step || target.distance(self.origin) <= CLOCK_STEP_MIN {
+        } else if target.distance(self.origin) <= CLOCK_STEP_MIN {
             self.origin = self.origin.max(target);
         }
         self.origin = self.origin.max(ClockOffset::between(mono, ledger.time()));

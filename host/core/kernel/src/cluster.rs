@@ -7,6 +7,7 @@ mod drain;
 mod feature_level;
 mod feed;
 mod health;
+mod initial_raise;
 mod leader_balance;
 mod lease_clock;
 mod liveness;
@@ -26,12 +27,11 @@ use quorate_types::member::NewVoters;
 use quorate_types::{AgentId, GroupId, NodeId, Reply, Time};
 
 use self::autopilot::Attempts;
-use self::clock_repair::ClockRepair;
 use self::drain::Drains;
-use self::feature_level::Bootstrap;
 use self::feed::Feed;
 use self::health::Health;
 pub use self::health::HealthGauges;
+use self::initial_raise::InitialRaise;
 use self::leader_balance::LeaderBalance;
 use self::liveness::Sweep;
 use self::membership::Members;
@@ -60,9 +60,9 @@ pub(crate) struct Cluster {
     voter_changes: BTreeMap<PendingId, NewVoters>,
     autopilot: Attempts,
     drains: Drains,
-    bootstrap: Bootstrap,
+    initial_raise: InitialRaise,
     vitals: Vitals,
-    clock_repair: ClockRepair,
+    awaits_clock_repair: bool,
     balance: LeaderBalance,
     status_queries: BTreeMap<PendingId, StatusQuery>,
     /// The members whose status is down, which a leader asks about in every step.
@@ -86,9 +86,9 @@ impl Cluster {
             voter_changes: BTreeMap::new(),
             autopilot: Attempts::default(),
             drains: Drains::default(),
-            bootstrap: Bootstrap::default(),
+            initial_raise: InitialRaise::default(),
             vitals: Vitals::default(),
-            clock_repair: ClockRepair::default(),
+            awaits_clock_repair: false,
             balance: LeaderBalance::default(),
             status_queries: BTreeMap::new(),
             down: BTreeSet::new(),
@@ -108,6 +108,7 @@ impl Cluster {
             balance,
             self.autopilot.poll_timeout(),
             self.drains.poll_timeout(),
+            self.initial_raise.poll_timeout(),
             self.vitals.poll_timeout(),
             self.feed.poll_timeout(),
             self.revocations.poll_timeout(),
@@ -133,9 +134,7 @@ impl Cluster {
             ToCluster::AutopilotFinished(result) => self.autopilot.on_finished(cx, &result),
             ToCluster::Drain(id, node, drain) => self.drain(cx, id, node, drain),
             ToCluster::AwaitDrain(id, node) => self.drains.wait(cx, id, node),
-            ToCluster::InitialLevelRaised(result) => self.bootstrap.on_raised(cx, result),
-            ToCluster::RaisedForClock(result) => self.clock_repair.on_raised(cx, &result),
-            ToCluster::VitalsSupport(node, result) => self.vitals.on_status(cx, node, result),
+            ToCluster::InitialRaiseFinished(result) => self.initial_raise.on_result(cx, result),
         }
     }
 

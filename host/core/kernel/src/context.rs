@@ -11,12 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_dispatch::{Failures, PolicySource};
-use quorate_ledger::{
-    ClockOffset, Command, FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_REGISTRY, Ledger, NEEDS_UPGRADE,
-    Views,
-};
+use quorate_ledger::{ClockOffset, Command, Ledger, SystemCommand, Views};
 use quorate_types::ErrorCode;
-use quorate_types::plugin::Trust;
+use quorate_types::doctor::DiskSpace;
 use quorate_types::restriction::{Restriction, Restrictions};
 use quorate_types::service::{NodePhase, StreamId, Topic};
 use quorate_types::worker::{WorkPoll, WorkerRequest};
@@ -52,6 +49,8 @@ pub(crate) struct NodeState {
     pub(crate) ledger_clocks: BTreeMap<GroupId, LedgerClock>,
     pub(crate) clock: ClusterClock,
     pub(crate) disk: DiskHealth,
+    /// The space that a majority of the voters have at least, if they have reported it.
+    pub(crate) disk_space: Option<DiskSpace>,
     pub(crate) is_stopping: bool,
     pub(crate) connected: BTreeSet<NodeId>,
     /// From the member list by which peers are admitted, which may be newer than the view.
@@ -63,13 +62,19 @@ impl NodeState {
         self.leadership.get(&group)?.leader
     }
 
-    pub(crate) fn leads(&self, group: GroupId) -> bool {
+    /// Whether Raft has elected this node in a group.
+    pub(crate) fn is_elected(&self, group: GroupId) -> bool {
         self.leader(group) == Some(self.config.node)
+    }
+
+    /// Whether this node has the duties of a group's leader, which begin after the initial raise.
+    pub(crate) fn leads(&self, group: GroupId) -> bool {
+        self.is_elected(group) && !self.view.system().needs_initial_raise()
     }
 
     /// Whether this node's copy of a group falls behind, because its log accepts no entries.
     pub(crate) fn cannot_follow(&self, group: GroupId) -> bool {
-        self.disk.hung || self.disk.full && !self.leads(group)
+        self.disk.hung || self.disk.full && !self.is_elected(group)
     }
 
     pub(crate) fn groups_led(&self) -> usize {
@@ -185,11 +190,6 @@ impl<'a> Ctx<'a> {
         state.connected.iter().copied().filter(move |peer| !view.member_list().is_worker(*peer))
     }
 
-    /// The trusted publishers, from the feature level that introduces them.
-    pub(crate) fn trust(&self) -> Option<Trust> {
-        self.supports(FEATURE_LEVEL_REGISTRY).then(|| self.view.system().trust())
-    }
-
     /// The time that a group's leader stamps on entries and compares ledger times with.
     pub(crate) fn ledger_time(&self, group: GroupId) -> Time {
         match self.state.ledger_clocks.get(&group) {
@@ -234,9 +234,19 @@ impl<'a> Ctx<'a> {
 
     /// Proposes a command, which may share its entry with others.
     pub(crate) fn propose(&mut self, group: GroupId, command: impl Into<Command>) -> Ticket {
-        let (command, at): (Command, _) = (command.into(), self.ledger_time(group));
+        let command: Command = command.into();
+        assert!(
+            !self.view.system().needs_initial_raise()
+                || matches!(
+                    command,
+                    Command::System(SystemCommand::NodeUp(_) | SystemCommand::RaiseFeatureLevel(_))
+                ),
+            "only a node's start may precede the initial raise of the feature level"
+        );
+
+        let at = self.ledger_time(group);
         let (entry, batching) = (command.encode(at), Batching::of(&command));
-        if batching == Batching::Bypass || !self.supports(FEATURE_LEVEL_BATCHES) {
+        if batching == Batching::Bypass {
             return self.emit_ticketed(|ticket| Effect::Propose(ticket, group, entry));
         }
         let ticket = self.outbox.next_ticket();
@@ -348,8 +358,9 @@ pub(crate) fn disk_blocked() -> RequestError {
 }
 
 /// The error for a feature that the cluster's level does not have.
-pub fn needs_upgrade(feature: &str) -> RequestError {
-    let cause = ErrorCode::NeedsUpgrade.mark(&format!("{feature} {NEEDS_UPGRADE}"));
+pub(crate) fn needs_upgrade(feature: &str, level: u32) -> RequestError {
+    let cause = format!("{feature} requires a higher feature level, {level}");
+    let cause = ErrorCode::NeedsUpgrade.mark(&cause);
     RequestError::Conflict(format!(
         "{cause}; upgrade all nodes, then run: quorate cluster feature-level raise"
     ))
@@ -366,8 +377,8 @@ pub(crate) fn registration_ended(agent: AgentId, incarnation: Incarnation) -> Re
     ))
 }
 
-/// The worker that sent `request`, if it is a poll in either encoding. A take becomes a poll only
-/// on admission, because the two need different feature levels.
+/// The worker that sent `request`, if it is a poll in either encoding. A take becomes a poll on
+/// admission.
 pub(crate) fn poller_of(request: &Request) -> Option<(AgentId, Incarnation)> {
     let (Request::Take { agent, incarnation, .. }
     | Request::Worker(WorkerRequest::Poll(WorkPoll { agent, incarnation, .. }))) = *request

@@ -8,6 +8,8 @@ use bytes::Bytes;
 use quorate_dispatch::Delivery;
 use quorate_ledger::TaskBatch;
 use quorate_signing::revocation::SignedRevocation;
+use quorate_types::broadcast::BroadcastDelivery;
+use quorate_types::doctor::DiskSpace;
 use quorate_types::kv::LeaseId;
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::member::MemberRequest;
@@ -22,7 +24,6 @@ use quorate_types::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::compact::FEATURE_LEVEL_COMPACT_CALLS;
 use self::stream::StreamFrame;
 use self::swarm::SwarmFrame;
 use crate::io::DiskHealth;
@@ -41,29 +42,24 @@ pub(crate) enum Operation {
     Api(Box<Request>),
     /// Register the sender, and assign it an incarnation.
     NodeUp { api: Option<String>, shards: u16, boot: u64 },
-    /// Drain the sender until this incarnation ends. Needs feature level 27.
+    /// Drain the sender until this incarnation ends.
     Stopping(Incarnation),
     /// Return the read index: the index that covers every acknowledged write.
     Barrier,
     /// Return those of these blobs that no record refers to. A node sends this only to itself.
     Unused(Vec<Digest>),
-    /// Check that the cluster retains all of the recipient's blobs once it is removed. Only a leader
-    /// that supports less than feature level 26 sends this.
-    Leave,
-    /// Fail a hosted agent's attempt, and tell the failure policy why. Needs feature level 11.
+    /// Fail a hosted agent's attempt, and tell the failure policy why.
     Abort { task: TaskId, token: Token, reason: String, cause: Abort },
-    /// A `Request::Submit` that fits a frame only with shared templates. Needs feature level 26.
+    /// A `Request::Submit` that fits a frame only with shared templates.
     SubmitBatches(Vec<TaskBatch>),
     /// Reserve idempotency keys for the sender's request, which submits tasks to `shard`. Each key
-    /// comes with its task's position in the request. Needs feature level 27.
+    /// comes with its task's position in the request.
     ReserveKeys { request: u64, shard: GroupId, keys: Vec<(usize, ScopedName)> },
-    /// End that reservation once the shard is applied up to `index`. Needs feature level 27.
+    /// End that reservation once the shard is applied up to `index`.
     ReleaseKeys { request: u64, index: Index },
-    /// Answer once no submission can commit any more under an earlier reservation of its keys. Needs
-    /// feature level 27.
+    /// Answer once no submission can commit any more under an earlier reservation of its keys.
     FlushSubmissions,
-    /// Return a part of the streamed body of a call, whose current attempt the sender has. Needs
-    /// feature level 27.
+    /// Return a part of the streamed body of a call, whose current attempt the sender has.
     CallBody { call: CallId, attempt: u32, offset: u64 },
 }
 
@@ -150,15 +146,15 @@ pub(crate) enum ControlFrame {
     /// To a group's new leader: an operator requested the transfer, so do not rebalance the group.
     #[serde(rename = "Put")]
     Pin(GroupId),
-    /// From a leader that hands a group over: the time left on its leases. Needs feature level 10.
+    /// From a leader that hands a group over: the time left on its leases.
     LeaseTimes(LeaseTimes),
-    /// To all nodes: the external workers that recently contacted the sender. Needs feature level 11.
+    /// To all nodes: the external workers that recently contacted the sender.
     Seen(Vec<Sighting>),
-    /// Between a worker node and a server. Needs feature level 13.
+    /// Between a worker node and a server.
     Mirror(MirrorFrame),
-    /// Between a member and a voter, if both binaries support feature level 17.
+    /// Between a member and a voter.
     Vitals(VitalsFrame),
-    /// Between any two members, once a token has been revoked at feature level 23 or above.
+    /// Between any two members, once a token has been revoked.
     Revocation(RevocationFrame),
 }
 
@@ -195,7 +191,7 @@ pub(crate) struct Sighting {
     pub(crate) ago_ms: u64,
     /// The reporting node's wall clock at the contact.
     pub(crate) at: Time,
-    /// Whether the worker's poll there asks for no work. Older nodes ignore the field.
+    /// Whether the worker's poll there asks for no work.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_paused: bool,
 }
@@ -233,14 +229,14 @@ pub(crate) struct Fetch {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum VitalsFrame {
     /// Carries the sender's monotonic time, which the answer repeats.
-    Probe {
-        sent: Time,
-        disk: DiskHealth,
-    },
+    Probe { sent: Time, disk: DiskHealth },
     Answer {
         sent: Time,
         wall: Time,
         disk: DiskHealth,
+        /// Absent until the sender has sampled its disk.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        space: Option<DiskSpace>,
     },
 }
 
@@ -256,7 +252,7 @@ pub(crate) enum CallFrame {
         timeout_ms: u64,
         spec: Box<CallSpec>,
     },
-    /// Moves an external worker's calls to the node that it polls. Needs feature level 13.
+    /// Moves an external worker's calls to the node that it polls.
     Relay(RelayFrame),
     /// The caller no longer waits for this attempt.
     Abandon { call: CallId, attempt: u32 },
@@ -267,35 +263,38 @@ pub(crate) enum CallFrame {
         #[serde(rename = "said")]
         update: CallUpdate,
     },
-    /// A broadcast or a direct call. Needs feature level 14.
+    /// A broadcast or a direct call.
     Swarm(SwarmFrame),
-    /// The fields of `Start`, in their order and without their names. Needs feature level 16.
+    /// The fields of `Start`, in their order and without their names.
     #[serde(rename = "s")]
     CompactStart(CallId, u32, AgentId, Incarnation, u64, #[serde(with = "compact")] Box<CallSpec>),
-    /// An attempt's last `Chunk`, with the length that `Done` would carry. Needs feature level 16.
+    /// An attempt's last `Chunk`, with the length that `Done` would carry.
     #[serde(rename = "l")]
     LastChunk(CallId, u32, u64, Bytes),
-    /// The caller has read this many bytes of an HTTP response's body. Needs feature level 26.
+    /// The caller has read this many bytes of an HTTP response's body.
     Read { call: CallId, attempt: u32, bytes: u64 },
-    /// The pages of subscriptions, and their readers' reports. Needs feature level 27.
+    /// The pages of subscriptions, and their readers' reports.
     #[serde(rename = "t")]
     Streams(StreamFrame),
 }
 
-/// A frame between the node that an external worker polls and its home. Needs feature level 13.
+/// A frame between the node that an external worker polls and its home.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum RelayFrame {
     Pull(Pull),
     /// The poll has closed.
     Withdraw(PendingId, (AgentId, Incarnation)),
-    /// From the home. Ends the pull, unless both lists are empty.
+    /// From the home. Ends the pull, unless all lists are empty.
     Hand {
         poll: PendingId,
         calls: Vec<WorkerCall>,
         cancelled: Vec<WorkerCallId>,
-        /// The heads of the HTTP requests among the calls. Needs feature level 26.
+        /// The heads of the HTTP requests among the calls.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         heads: Vec<(WorkerCallId, RequestHead)>,
+        /// Only for a pull that feeds a stream, which never comes from another node.
+        #[serde(skip)]
+        broadcasts: Vec<BroadcastDelivery>,
     },
     /// These calls, which need no reply, have reached the worker.
     Taken(Vec<WorkerCallId>),
@@ -312,6 +311,9 @@ pub(crate) struct Pull {
     pub(crate) running: Vec<WorkerCallId>,
     /// Whether the poll is too short to wait, and needs an answer even if no call is queued.
     pub(crate) confirm: bool,
+    /// Whether the poll feeds a stream at this node, and so shares the encoding of broadcasts.
+    #[serde(skip)]
+    pub(crate) feeds_stream: bool,
 }
 
 /// The serialized form of [`Delivery`].
@@ -323,19 +325,17 @@ pub(crate) enum CallUpdate {
     Busy,
     Unknown,
     Failed(String),
-    /// A failure that another attempt may not repeat. Sent as `Failed` below feature level 11.
+    /// A failure that another attempt may not repeat.
     Faulted {
         message: String,
         crashed: bool,
     },
-    /// Sent as `Busy` below feature level 17.
     TooLate,
-    /// Not sent below feature level 17.
     Delayed,
-    /// The head of an HTTP response. Needs feature level 26.
+    /// The head of an HTTP response.
     Head(Box<ResponseHead>),
     /// A chunk of a paced reply, with its offset. An empty one asks for another
-    /// `CallFrame::Read`. Needs feature level 26.
+    /// `CallFrame::Read`.
     Part(u64, Bytes),
 }
 

@@ -20,8 +20,7 @@ use quorate_types::progress::AgentUpdate;
 use quorate_types::rotation::SecretReport;
 use quorate_types::service::{Page, Topic};
 use quorate_types::session::Effects;
-use quorate_types::task_info::LeasedTask;
-use quorate_types::view::{CallEvent, CallSpec};
+use quorate_types::view::{CallEvent, CallSpec, LeaseGrant};
 use quorate_types::{
     AgentId, CallId, CapabilitySet, Digest, EventKind, GroupId, Incarnation, Index, Lane,
     NetworkEvent, NodeId, Payload, Reply, Request, RequestError, TaskId, Term, Time, TraceId,
@@ -115,7 +114,7 @@ pub struct WorkOrder {
     /// The session's whole state, if it is small and this node has it.
     pub state: Option<BTreeMap<String, Payload>>,
     /// The whole lease, if the agent is a worker from source, which reports the attempt's end itself.
-    pub lease: Option<Box<LeasedTask>>,
+    pub lease: Option<Box<LeaseGrant>>,
 }
 
 /// The failure of a task or call on a hosted agent.
@@ -192,8 +191,8 @@ pub struct Preparation {
     pub digest: Digest,
     /// Whether to accept a slow component, such as one that embeds a language runtime.
     pub allow_slow: bool,
-    /// The trusted publishers, or `None` below the feature level that introduces them.
-    pub trust: Option<Trust>,
+    /// The trusted publishers.
+    pub trust: Trust,
     /// The test that the component must pass. `None` if the log already has the component in a
     /// slot, because other nodes tested it while this one was away.
     pub dry_run: Option<DryRun>,
@@ -281,6 +280,7 @@ pub(crate) type ChangeResult = Result<(), GroupChangeError>;
 
 /// An event for the kernel to process.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "requests are the most frequent inputs")]
 pub enum Input {
     /// A request from this node's API.
     Request {
@@ -373,6 +373,8 @@ pub enum Input {
     UnusedBlobs(Vec<Digest>),
     /// Digests in the group's values for which this server has a blob.
     FoundBlobs(GroupId, Vec<(Digest, u64)>),
+    /// A change to the group's records of attachments. It needs feature level 28.
+    Attachments(GroupId, quorate_ledger::AttachmentChange),
     /// A compaction erases the recorded decisions, which have the labels and keys of deleted work.
     EraseDecisions,
     /// The state of this server's copies of blobs has changed.

@@ -3,6 +3,7 @@
 //! This file alone decides the order in which subsystems run. That order determines the order of
 //! effects, so changing it changes the run that a simulator seed produces.
 
+mod clocks;
 mod deliver;
 mod subsystems;
 #[cfg(test)]
@@ -12,10 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_dispatch::{FailureControl, Failures, PolicySource};
-use quorate_ledger::{
-    ClockOffset, Command, FEATURE_LEVEL_CLOCK, FEATURE_LEVEL_CLOCK_CORRECTION, Ledger, Views,
-};
+use quorate_ledger::{ClockOffset, Ledger, Views};
 use quorate_types::access::ValidTokens;
+use quorate_types::doctor::DiskSpace;
 use quorate_types::policy_slot::PolicyKind;
 use quorate_types::rng::Rng;
 use quorate_types::service::NodePhase;
@@ -85,6 +85,7 @@ impl Kernel {
             ledger_clocks: BTreeMap::new(),
             clock: ClusterClock::default(),
             disk: DiskHealth::default(),
+            disk_space: None,
             is_stopping: false,
             connected: BTreeSet::new(),
             restrictions: Arc::default(),
@@ -137,7 +138,7 @@ impl Kernel {
                 if result.is_err() {
                     self.subsystems.leader.invalidate_placement();
                 }
-                for (ticket, result) in self.outbox.proposals.split(ticket, result) {
+                for (ticket, result) in self.outbox.proposals.split(now.mono, ticket, result) {
                     self.run(now, |s, cx| on_proposed(s, cx, ticket, result));
                 }
             }
@@ -195,6 +196,9 @@ impl Kernel {
             Input::FoundBlobs(group, blobs) => {
                 self.run(now, |_s, cx| record_blobs(cx, group, blobs));
             }
+            Input::Attachments(group, change) => {
+                self.run(now, |_s, cx| deliver::change_attachments(cx, group, change));
+            }
             Input::EraseDecisions => deliver::erase_decisions(&mut self.subsystems),
             Input::BlobFacts(facts) => self.subsystems.cluster.on_blob_facts(*facts),
         }
@@ -233,9 +237,10 @@ impl Kernel {
         self.run(now, |s, cx| s.agents.send_updates(cx));
         self.run(now, |s, cx| s.plugins.tick_fetch(cx, &s.agents));
         self.run(now, |s, cx| s.plugins.tick_rollout(cx, &s.routing));
+        self.run(now, |s, cx| s.plugins.tick_review(cx, &s.agents));
         // After the retries, whose KV writes join the batch.
         self.run(now, |s, cx| s.requests.flush_kv(cx));
-        self.run(now, |s, cx| s.cluster.tick_bootstrap(cx));
+        self.run(now, |s, cx| s.cluster.tick_initial_raise(cx, s.agents.has_applied_start(cx)));
         self.run(now, |s, cx| s.cluster.tick_vitals(cx));
         self.run(now, |s, cx| s.cluster.tick_clock_repair(cx));
         self.run(now, |s, cx| s.cluster.reconcile(cx));
@@ -321,6 +326,11 @@ impl Kernel {
         self.state.clock.correction()
     }
 
+    /// The disk space that a majority of the voters have at least, if they have reported it.
+    pub const fn quorum_space(&self) -> Option<DiskSpace> {
+        self.state.disk_space
+    }
+
     /// Takes a snapshot of the kernel's metrics.
     pub fn metrics(&self) -> KernelMetrics {
         let s = &self.subsystems;
@@ -372,8 +382,11 @@ impl Kernel {
         {
             self.subsystems.leader.invalidate_placement();
         }
+        let needed_raise = self.state.view.system().needs_initial_raise();
         self.run(now, |s, cx| s.cluster.before_applied(cx, &view));
         self.state.view.set(group, view);
+        let needs_raise = self.state.view.system().needs_initial_raise();
+        let is_just_raised = needed_raise && !needs_raise;
         self.update_clocks(now);
         self.run(now, |s, cx| s.cluster.on_applied(cx, events));
         let agents_changed = !same_agents;
@@ -385,58 +398,38 @@ impl Kernel {
             if let Some(members) = self.run(now, |s, cx| s.cluster.sync_members(cx)) {
                 self.state.config.members = members;
             }
-            if !same_plugins {
+            // Before the raise, the log may have no trusted publishers to check a component against.
+            if is_just_raised || !needs_raise && !same_plugins {
                 self.run(now, |s, cx| s.agents.hosted.sync_versions(cx));
             }
-            if !same_slots {
+            if is_just_raised || !needs_raise && !same_slots {
                 self.run(now, |s, cx| s.plugins.sync_policy(cx, &s.agents));
             }
             self.run(now, |s, cx| s.routing.on_system_applied(cx));
+            self.run(now, |s, cx| s.routing.await_log(s.agents.has_applied_start(cx)));
         }
         self.run(now, |s, cx| s.plugins.finish_activations(cx));
         self.run(now, |s, cx| s.leader.on_applied(cx, (group, index), events, agents_changed));
         self.run(now, |s, cx| s.streams.on_applied(cx, group, events));
         self.run(now, |s, cx| s.agents.on_applied(cx, group, events));
         self.run(now, |s, cx| s.requests.serve_reads(cx, group));
+        if is_just_raised {
+            self.start_serving(now);
+        }
     }
 
-    /// Runs before anything reads the time, so that no entry is stamped by a clock that has jumped.
-    fn update_clocks(&mut self, now: Now) {
-        self.subsystems.cluster.update_clock(now, &mut self.state);
-        let can_step = self.can_step_clocks();
-        let NodeState { ledger_clocks, view, clock, .. } = &mut self.state;
-        for (group, ledger_clock) in ledger_clocks {
-            if let Some(ledger) = view.group(*group) {
-                ledger_clock.follow(now.mono, clock.time(now), ledger, can_step);
+    /// Takes up the duties and the requests that have waited for the initial raise.
+    fn start_serving(&mut self, now: Now) {
+        for (group, leadership) in self.state.leadership.clone() {
+            if self.state.leads(group) {
+                self.run(now, |s, cx| s.leader.step_up(cx, group, leadership.term));
             }
         }
-    }
-
-    fn can_step_clocks(&self) -> bool {
-        self.state.view.system().feature_level() >= FEATURE_LEVEL_CLOCK
-    }
-
-    /// Sets the civil time of the groups that this node leads to the time that the voters agree on.
-    fn step_clocks(&mut self, now: Now) {
-        if !self.can_step_clocks() || !self.state.clock.is_agreed() {
-            return;
-        }
-        let civil = self.state.clock.time(now);
-        let clocks = self.state.ledger_clocks.iter_mut();
-        let due = clocks.filter_map(|(group, it)| it.poll_step(now.mono, civil).then_some(*group));
-        for group in due.collect::<Vec<_>>() {
-            self.run(now, |_s, cx| {
-                let step_ms = ClockOffset::between(cx.civil_time(group), civil).0 / 1_000;
-                tracing::warn!(%group, step_ms, "setting the group's time to the voters' clocks");
-                let corrects = cx.supports(FEATURE_LEVEL_CLOCK_CORRECTION);
-                let command = if corrects { Command::CorrectClock } else { Command::SetClock };
-                cx.propose(group, command(civil));
-            });
-        }
+        self.run(now, |s, cx| s.requests.release_after_raise(cx));
     }
 
     fn on_leadership(&mut self, now: Now, group: GroupId, leadership: Leadership) {
-        let was_leader = self.state.leads(group);
+        let was_leader = self.state.is_elected(group);
         let previous = self.state.leadership.insert(group, leadership);
         if previous == Some(leadership) {
             return;
@@ -445,11 +438,13 @@ impl Kernel {
             self.run(now, |s, cx| s.streams.on_leader_gone(cx, group, leader));
         }
         self.run(now, |s, cx| s.cluster.on_leader_changed(cx, group));
-        if self.state.leads(group) && !was_leader {
+        if self.state.is_elected(group) && !was_leader {
             self.state.ledger_clocks.insert(group, LedgerClock::default());
             self.update_clocks(now);
-            self.run(now, |s, cx| s.leader.step_up(cx, group, leadership.term));
-        } else if was_leader && !self.state.leads(group) {
+            if self.state.leads(group) {
+                self.run(now, |s, cx| s.leader.step_up(cx, group, leadership.term));
+            }
+        } else if was_leader && !self.state.is_elected(group) {
             self.state.ledger_clocks.remove(&group);
             self.run(now, |s, cx| s.leader.step_down(cx, group));
             if group == GroupId::SYSTEM {

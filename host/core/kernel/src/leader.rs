@@ -31,7 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_dispatch::{PerScope, Recorder, Scopes, Versions};
-use quorate_ledger::{Adoptions, FEATURE_LEVEL_IDEMPOTENCY};
+use quorate_ledger::Adoptions;
 use quorate_types::deadlines::Deadlines;
 use quorate_types::kv::{LeaseId, group_of_lease};
 use quorate_types::view::LeaseView;
@@ -81,6 +81,8 @@ struct LedGroup {
     adoption_stale: bool,
     sweeping: bool,
     setting_limits: bool,
+    /// The commands in the log that tell the shard of the raise.
+    announcing: usize,
     scheduler: Scheduler,
     archivers: Archivers,
     thawer: Thawer,
@@ -122,9 +124,6 @@ impl LedGroup {
 
     /// Tells all peers the time left on each timer. The caller must renew nothing afterwards.
     fn hand_over(&self, cx: &mut Ctx<'_>, group: GroupId) {
-        if !cx.supports(FEATURE_LEVEL_IDEMPOTENCY) {
-            return;
-        }
         let tasks = [
             (&self.lease_timers, Timer::Lease as fn(TaskId, Token) -> Timer),
             (&self.start_timers, Timer::Start),

@@ -46,7 +46,6 @@ mod swarms;
 
 pub use calendar::check_calendar;
 pub use cluster::{HealthGauges, Upstream};
-pub use context::needs_upgrade;
 pub use frame::FRAME_VERSION;
 pub use hosting::{DeploymentLoad, Hosting};
 pub use io::{
@@ -60,3 +59,4 @@ pub use kernel::Kernel;
 pub use metrics::{KernelMetric, KernelMetrics};
 pub use quorate_membership::FRAME_VERSION as GOSSIP_VERSION;
 pub use quorate_signing::secret_cipher::SecretKeys;
+pub use request::not_raised;

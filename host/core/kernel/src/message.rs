@@ -78,11 +78,7 @@ pub(crate) enum Purpose {
     Status(PendingId),
     ReserveVoters(PendingId),
     TrimReservation(PendingId),
-    RaiseInitialLevel,
-    /// Raise the feature level, so that a clock that is ahead can be set back.
-    RaiseForClock,
-    /// Learn whether a voter's binary answers probes of its clock.
-    VitalsSupport(NodeId),
+    InitialRaise,
     /// Grow a group's voters, or correct this node's address.
     Autopilot,
     Prepare(PendingId, NodeId),
@@ -123,9 +119,7 @@ impl Purpose {
             Self::Status(id) => ToCluster::StatusReceived(id, result).into(),
             Self::ReserveVoters(id) => ToCluster::VotersReserved(id, result).into(),
             Self::TrimReservation(id) => ToCluster::ReservationTrimmed(id, result).into(),
-            Self::RaiseInitialLevel => ToCluster::InitialLevelRaised(result).into(),
-            Self::RaiseForClock => ToCluster::RaisedForClock(result).into(),
-            Self::VitalsSupport(node) => ToCluster::VitalsSupport(node, result).into(),
+            Self::InitialRaise => ToCluster::InitialRaiseFinished(result).into(),
             Self::Autopilot => ToCluster::AutopilotFinished(result).into(),
             Self::Prepare(id, node) => ToPlugins::PeerPrepared(id, node, result).into(),
             Self::CanaryStats(slot, node) => ToPlugins::StatsReceived(slot, node, result).into(),
@@ -263,8 +257,8 @@ pub(crate) struct Poll {
     pub(crate) catch_up: CatchUp,
     /// Whether the worker's offer outlasts an answer with work.
     pub(crate) is_standing: bool,
-    /// Whether this node polls on the worker's behalf, for a pushed response.
-    pub(crate) is_pushed: bool,
+    /// Whether the poll stands for a worker's credits, and so is repeated after work.
+    pub(crate) feeds_stream: bool,
 }
 
 impl Poll {
@@ -326,8 +320,6 @@ pub(crate) struct AttemptReport {
 pub(crate) enum ToStreams {
     /// Push a topic to the subscription that has this number at this node.
     Subscribe(PendingId, (NodeId, u64), GroupId, Box<Topic>),
-    /// Answer the request with the topic's next page.
-    ReadOnce(PendingId, GroupId, Box<Topic>),
     /// The leader's answer to one of this node's subscriptions.
     Subscribed(u64, GroupId, OpResult),
     Publish(PendingId, Box<Publication>),
@@ -365,9 +357,7 @@ pub(crate) enum ToCluster {
     StatusReceived(PendingId, OpResult),
     VotersReserved(PendingId, OpResult),
     ReservationTrimmed(PendingId, OpResult),
-    InitialLevelRaised(OpResult),
-    RaisedForClock(OpResult),
-    VitalsSupport(NodeId, OpResult),
+    InitialRaiseFinished(OpResult),
     GrowVoters(PendingId, GroupId),
     AutopilotFinished(OpResult),
     Drain(PendingId, NodeId, bool),

@@ -89,7 +89,7 @@ impl KernelMetrics {
             u64::try_from(calls.in_flight()).unwrap_or(u64::MAX),
             state.leadership.get(&GroupId::SYSTEM).map_or(0, |system| system.term.0),
             state.applied.values().map(|index| index.0).sum(),
-            u64::from(state.leads(GroupId::SYSTEM)),
+            u64::from(state.is_elected(GroupId::SYSTEM)),
             u64::try_from(state.groups_led()).unwrap_or(u64::MAX),
             leader.leases_granted(),
             epoch.0,

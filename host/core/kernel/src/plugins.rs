@@ -4,7 +4,9 @@
 
 mod activation;
 mod canary_stats;
+mod fail_closed;
 mod fetch;
+mod review;
 mod rollout;
 mod slot;
 mod trust;
@@ -12,11 +14,13 @@ mod trust;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_dispatch::{Scopes, Versions};
+use quorate_ledger::SystemCommand;
 use quorate_types::plugin::AGENT_SLOT_PREFIX;
 use quorate_types::policy_slot::PolicyKind;
-use quorate_types::{Digest, Reply, RequestError, Time};
+use quorate_types::{Digest, PolicyEpoch, Reply, RequestError, Time};
 
 use self::activation::Activations;
+use self::review::Reviews;
 use self::slot::SlotState;
 use crate::agents::Agents;
 use crate::context::Ctx;
@@ -30,6 +34,8 @@ use crate::routing::Routing;
 const READY: &str = "ready";
 /// The status of a slot whose component does not run here yet.
 const LOADING: &str = quorate_types::doctor::SLOT_LOADING;
+/// The status of a slot whose balancer was withdrawn, and has no successor.
+const WITHDRAWN: &str = "the policy was withdrawn, and its requests fail until another is applied";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
@@ -41,6 +47,8 @@ enum Cause {
     Active(PolicySlot),
     /// The log has the component as a slot's candidate version.
     Candidate(PolicySlot),
+    /// The log has the component as a policy version that needs a review.
+    Review(PolicyEpoch),
     /// The log has the component in a hosted agent's slot.
     Agent,
 }
@@ -54,6 +62,7 @@ pub(crate) struct Plugins {
     /// Preparations in flight, with their slots.
     preparing: BTreeMap<Ticket, (Cause, String)>,
     activations: Activations,
+    reviews: Reviews,
 }
 
 impl Plugins {
@@ -64,6 +73,7 @@ impl Plugins {
             scopes: PolicyKind::ALL.map(|kind| (kind, Scopes::default())).into(),
             preparing: BTreeMap::new(),
             activations: Activations::default(),
+            reviews: Reviews::default(),
         }
     }
 
@@ -120,7 +130,9 @@ impl Plugins {
             ToPlugins::ControlRollout(id, slot, epoch, how) => {
                 rollout::control_rollout(cx, id, &slot, epoch, how)
             }
-            ToPlugins::ChangeRegistry(id, change) => trust::change_registry(cx, id, change),
+            ToPlugins::ChangeRegistry(id, change) => {
+                cx.propose_for(id, SystemCommand::ChangeRegistry(change));
+            }
             ToPlugins::AuditDenial { id, subject, reason } => {
                 trust::audit_denial(cx, id, subject, reason);
             }
@@ -151,6 +163,7 @@ impl Plugins {
             let SlotState { name, versions, fetch, .. } = slot;
             let is_loaded = is_loaded(cx, &versions.active.digest);
             let status = if is_loaded { READY } else { fetch.last_error().unwrap_or(LOADING) };
+            let status = if versions.active.is_withdrawn { WITHDRAWN } else { status };
             (name.clone(), status.to_owned())
         });
         let slots = agents
@@ -184,7 +197,7 @@ impl Plugins {
             slot: PolicyKind::of_slot(&slot).map_or(&*slot, |kind| kind.name()).to_owned(),
             digest,
             allow_slow: test.as_ref().is_none_or(|(allow_slow, _)| *allow_slow),
-            trust: cx.trust(),
+            trust: cx.view.system().trust(),
             dry_run: test.map(|(_, dry_run)| dry_run),
             in_use: self.in_use(cx, agents, &slot),
             deployment: None,
@@ -227,7 +240,7 @@ impl Plugins {
         };
         let (result, origin) = match result {
             Ok(PreparedComponent { origin, capabilities, .. }) => {
-                cx.post(ToAgents::ComponentReady(slot, digest, capabilities));
+                cx.post(ToAgents::ComponentReady(slot.clone(), digest, capabilities));
                 (Ok(()), origin)
             }
             Err(error) => (Err(error), None),
@@ -250,6 +263,7 @@ impl Plugins {
                     cx.reject(id, RequestError::Invalid(reason));
                 }
             },
+            Cause::Review(epoch) => review::on_prepared(cx, &slot, epoch, result.map(|()| origin)),
             Cause::Active(slot) => self.on_active_fetched(cx, slot, digest, result),
             Cause::Candidate(slot) => self.on_candidate_fetched(cx, agents, slot, result),
         }

@@ -6,6 +6,7 @@
 mod access;
 mod agents;
 mod archive;
+mod before_raise;
 mod blob_gc;
 mod execute;
 mod fan_out;
@@ -41,6 +42,7 @@ use quorate_types::member::MemberRequest;
 use quorate_types::{GroupId, Index, Lane, NodeId, Reply, Request, RequestError, Time};
 
 use self::archive::ArchiveReads;
+pub use self::before_raise::not_raised;
 use self::fan_out::FanOut;
 use self::intake::Intake;
 use self::journal_writes::JournalWrites;
@@ -52,7 +54,7 @@ use self::task_keys::TaskKeys;
 use crate::context::{Ctx, NodeState};
 use crate::frame::{self, OpResult, Operation, OperationError, Response, reject, reply};
 use crate::io::{ApiRequestId, Effect, LogFailure, ProposalResult, Ticket};
-use crate::message::{Message, PendingId, Purpose, Target, ToAgents, ToRequests};
+use crate::message::{Message, PendingId, Target, ToAgents, ToRequests};
 use crate::screen;
 
 /// Requests beyond this number are rejected as busy. The API bounds their size; the worst case is
@@ -100,10 +102,6 @@ impl Requests {
         self.pending.get(id)?.operation.as_member_request()
     }
 
-    pub(crate) fn has_purpose(&self, id: PendingId, purpose: Purpose) -> bool {
-        self.pending.get(id).is_some_and(|pending| pending.origin == Origin::Internal(purpose))
-    }
-
     pub(crate) fn owns(&self, ticket: Ticket) -> bool {
         self.tickets.contains_key(&ticket) || self.kv.owns(ticket)
     }
@@ -141,9 +139,10 @@ impl Requests {
         &mut self,
         cx: &mut Ctx<'_>,
         id: ApiRequestId,
-        mut request: Request,
+        request: Request,
         timeout: Duration,
     ) {
+        let mut request = before_raise::without_key(cx, request);
         let target = if cx.state.is_removed() {
             Err(removed())
         } else {
@@ -247,6 +246,10 @@ impl Requests {
     /// Executes a request here, sends it to its target, or parks it until the target is reachable.
     pub(crate) fn dispatch(&mut self, cx: &mut Ctx<'_>, id: PendingId) {
         let Some(pending) = self.pending.get_mut(id) else { return };
+        if before_raise::must_wait(cx, &pending.operation) {
+            return self.pending.set_stage(id, Stage::Parked(cx.now.mono + RETRY_DELAY));
+        }
+
         let to = match pending.target {
             Target::Node(node) => Some(node),
             Target::Leader(group) => cx.state.leader(group),
@@ -363,6 +366,7 @@ impl Requests {
         let no_leader =
             || RequestError::Unavailable("this node knows no reachable leader".to_owned());
         let error = pending.error_at_deadline.take().unwrap_or_else(|| match pending.stage {
+            Stage::Parked(_) if before_raise::must_wait(cx, &pending.operation) => not_raised(),
             Stage::Parked(_) => no_leader(),
             Stage::Sent(to, _) => RequestError::Timeout(format!("node {to} did not respond")),
             Stage::Local if self.reads.lacks_leader(cx, id) => no_leader(),

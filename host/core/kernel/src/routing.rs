@@ -25,6 +25,9 @@ use crate::cluster::Cluster;
 use crate::context::Ctx;
 use crate::io::{Effect, KernelConfig};
 
+/// The time from startup after which a node without a quorum routes by the policies that it has.
+const LOG_WAIT_MAX: Duration = Duration::from_secs(10);
+
 /// Equals gossip's flush interval, by which a load sample is already late.
 const LOAD_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -106,6 +109,13 @@ impl Routing {
 
     pub(crate) fn start(&mut self, cx: &mut Ctx<'_>, id: CallId, spec: CallSpec) {
         self.calls.start(cx.now.mono, id, spec, &mut call_ctx(cx, &self.registry));
+    }
+
+    /// Holds calls while a starting node replays the log, which may have a policy that the node
+    /// does not know yet.
+    pub(crate) fn await_log(&mut self, has_applied_start: bool) {
+        let wait = if has_applied_start { Duration::ZERO } else { LOG_WAIT_MAX };
+        self.calls.hold_until(Time::ZERO + wait);
     }
 
     pub(crate) fn on_parsed(&mut self, cx: &mut Ctx<'_>, id: CallId, body: ParsedBody) {

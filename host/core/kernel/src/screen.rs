@@ -92,7 +92,7 @@ pub(crate) fn check_operation(
         Operation::NodeUp { .. } | Operation::Stopping(_) | Operation::Barrier => return Ok(()),
         // Only the node that was sent the attempt gets an answer.
         Operation::CallBody { .. } => return Ok(()),
-        Operation::Unused(_) | Operation::Leave => return Err(deny("it holds no blobs")),
+        Operation::Unused(_) => return Err(deny("it holds no blobs")),
         Operation::ReserveKeys { .. }
         | Operation::ReleaseKeys { .. }
         | Operation::FlushSubmissions => {
@@ -103,11 +103,13 @@ pub(crate) fn check_operation(
         Operation::Api(request) if is_local_read(request) => {
             return Err(deny("it must answer this request from its own copy"));
         }
-        // A replica halts at an entry above the cluster's level. This node's level may be behind.
-        Operation::Api(request) if !cx.supports(request.spec().level) => {
-            return Err(Refusal::Unknown(needs_upgrade("this request")));
+        Operation::Api(request) => {
+            // A replica halts at an entry above the cluster's level. This node's level may be behind.
+            if let Some(level) = request.spec().level.filter(|level| !cx.supports(*level)) {
+                return Err(Refusal::Unknown(needs_upgrade("this request", level)));
+            }
+            restriction.permits(from, request).map_err(|it| deny(&it))?
         }
-        Operation::Api(request) => restriction.permits(from, request).map_err(|it| deny(&it))?,
         Operation::Abort { task, .. } => {
             Vec::from_iter(restriction.is_limited().then_some(Resource::Task(*task)))
         }

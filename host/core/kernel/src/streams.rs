@@ -14,20 +14,19 @@ mod cold_pages;
 mod links;
 mod live_events;
 mod live_output;
-mod older_nodes;
 mod subscribers;
 mod subscriptions;
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_ledger::Views;
+use quorate_ledger::{ColdRead, EventPage, EventPart, LoadedEvents, Views};
 use quorate_types::service::{Page, StreamId, Topic};
 use quorate_types::{EventKind, GroupId, NodeId, Reply, RequestError, Time};
 
 use self::links::Links;
 use self::live_events::LiveEventTable;
 use self::live_output::LiveOutput;
-use self::older_nodes::Polls;
 use self::subscribers::{Recipient, Subscribers};
 use self::subscriptions::Subscriptions;
 use crate::context::Ctx;
@@ -46,6 +45,15 @@ struct Live {
     output: LiveOutput,
 }
 
+/// The result of looking for a topic's next page.
+#[derive(Debug)]
+enum Next {
+    Page(Page),
+    /// The page needs this part.
+    OnDisk(EventPart),
+    Nothing,
+}
+
 impl Live {
     /// The page that follows a topic's position. One of events has about `bytes_max` at most.
     fn page(
@@ -54,11 +62,15 @@ impl Live {
         group: GroupId,
         topic: &Topic,
         bytes_max: usize,
-    ) -> Result<Option<Page>, RequestError> {
+        loaded: &[Arc<LoadedEvents>],
+    ) -> Result<Next, RequestError> {
         let shard = views.group(group).ok_or_else(leader_changed)?;
-        Ok(match topic {
+        let page = match topic {
             Topic::Events(query) => {
-                Some(Page::Events(shard.events(query, bytes_max, |task| self.events.get(task))?))
+                match shard.event_page(query, bytes_max, |task| self.events.get(task), loaded)? {
+                    EventPage::Ready(events) => Some(Page::Events(events)),
+                    EventPage::OnDisk(part) => return Ok(Next::OnDisk(part)),
+                }
             }
             Topic::Output(task, position) => self.output.after(*task, *position),
             Topic::Signal { session, turn, name } => {
@@ -70,7 +82,8 @@ impl Live {
                 let is_known = known.as_ref().is_some_and(|known| ids.eq(known));
                 (!is_known).then_some(Page::Queued(turns))
             }
-        })
+        };
+        Ok(page.map_or(Next::Nothing, Next::Page))
     }
 }
 
@@ -86,7 +99,6 @@ pub(crate) struct Streams {
     subscribers: Subscribers,
     live: Live,
     links: Links,
-    polls: Polls,
 }
 
 impl Streams {
@@ -96,7 +108,6 @@ impl Streams {
             subscribers: Subscribers::default(),
             live: Live::default(),
             links: Links::default(),
-            polls: Polls::default(),
         }
     }
 
@@ -104,7 +115,7 @@ impl Streams {
         if self.subscribers.has_ready() {
             return Some(Time::ZERO);
         }
-        self.links.poll_timeout().into_iter().chain(self.polls.poll_timeout()).min()
+        self.links.poll_timeout()
     }
 
     pub(crate) fn subscribe(
@@ -128,16 +139,7 @@ impl Streams {
     pub(crate) fn receive(&mut self, cx: &mut Ctx<'_>, message: ToStreams) {
         match message {
             ToStreams::Subscribe(id, (node, number), group, topic) => {
-                let recipient = Recipient::Subscription(node, number);
-                if self.add_subscriber(cx, id, recipient, group, *topic) {
-                    cx.reply(id, Reply::Done);
-                }
-            }
-            ToStreams::ReadOnce(id, group, topic) => {
-                let wait = older_nodes::wait_of(&topic);
-                if self.add_subscriber(cx, id, Recipient::Request(id), group, *topic) {
-                    self.polls.add(id, cx.now.mono + wait);
-                }
+                self.add_subscriber(cx, id, Recipient { node, number }, group, *topic);
             }
             ToStreams::Subscribed(number, group, result) => {
                 self.subscriptions.on_opened(cx, &mut self.links, number, group, result);
@@ -154,7 +156,6 @@ impl Streams {
         }
     }
 
-    /// Returns false if the request was refused, or goes to another leader.
     fn add_subscriber(
         &mut self,
         cx: &mut Ctx<'_>,
@@ -162,15 +163,16 @@ impl Streams {
         recipient: Recipient,
         group: GroupId,
         topic: Topic,
-    ) -> bool {
+    ) {
         // The leader can change during the request's read barrier.
         if !cx.state.leads(group) {
-            cx.post(ToRequests::NotLeader(id));
-            return false;
+            return cx.post(ToRequests::NotLeader(id));
         }
 
-        let added = self.subscribers.add(cx, recipient, group, topic);
-        added.map_err(|full| cx.reject(id, full)).is_ok()
+        match self.subscribers.add(cx, recipient, group, topic) {
+            Ok(()) => cx.reply(id, Reply::Done),
+            Err(full) => cx.reject(id, full),
+        }
     }
 
     pub(crate) fn on_frame(&mut self, cx: &mut Ctx<'_>, from: NodeId, frame: StreamFrame) {
@@ -180,13 +182,13 @@ impl Streams {
         }
 
         for (number, item) in frame.items {
-            let recipient = Recipient::Subscription(from, number);
+            let recipient = Recipient { node: from, number };
             match item {
                 StreamItem::Page(page) => {
                     self.subscriptions.on_page(cx, &mut self.links, from, number, page);
                 }
                 StreamItem::Read(total) => self.subscribers.on_read(recipient, total),
-                StreamItem::Cancel => _ = self.subscribers.remove(recipient),
+                StreamItem::Cancel => self.subscribers.remove(recipient),
             }
         }
     }
@@ -197,16 +199,17 @@ impl Streams {
 
     pub(crate) fn on_session_read(
         &mut self,
-        cx: &mut Ctx<'_>,
+        cx: &Ctx<'_>,
         ticket: Ticket,
-        result: Result<Views, RequestError>,
+        result: Result<ColdRead, RequestError>,
     ) {
-        match self.subscribers.on_loaded(cx.now.mono, ticket, result) {
-            Some((Recipient::Subscription(node, number), error)) => {
-                self.links.push(node, number, StreamItem::Page(Err(error)));
-            }
-            Some((Recipient::Request(id), error)) => self.polls.answer(cx, id, Err(error)),
-            None => {}
+        let result = result.map(|read| {
+            read.into_events().unwrap_or_else(|| unreachable!("a subscriber reads only events"))
+        });
+
+        let failed = self.subscribers.on_loaded(cx.now.mono, ticket, result.as_ref().ok());
+        if let Err(error) = result {
+            failed.into_iter().for_each(|recipient| self.end_subscriber(recipient, error.clone()));
         }
     }
 
@@ -223,7 +226,7 @@ impl Streams {
     fn end_all_with(&mut self, cx: &mut Ctx<'_>, peer: NodeId, reason: &str) {
         let error = RequestError::Unavailable(reason.to_owned());
         for recipient in self.subscribers.at_node(peer) {
-            self.end_subscriber(cx, recipient, error.clone());
+            self.end_subscriber(recipient, error.clone());
         }
 
         for group in cx.config.layout.shards() {
@@ -238,7 +241,7 @@ impl Streams {
         self.subscriptions.fail_group(cx, &mut self.links, (group, leader), &leader_changed());
 
         for recipient in self.subscribers.of_group(group) {
-            self.end_subscriber(cx, recipient, leader_changed());
+            self.end_subscriber(recipient, leader_changed());
         }
         if !cx.state.leads(group) {
             self.live.events.forget_group(cx, group);
@@ -246,17 +249,13 @@ impl Streams {
         }
     }
 
-    fn end_subscriber(&mut self, cx: &mut Ctx<'_>, recipient: Recipient, error: RequestError) {
+    fn end_subscriber(&mut self, recipient: Recipient, error: RequestError) {
         self.subscribers.remove(recipient);
-        match recipient {
-            Recipient::Subscription(node, number) => {
-                self.links.push(node, number, StreamItem::Page(Err(error)));
-            }
-            Recipient::Request(id) => {
-                self.polls.remove(id);
-                cx.post(ToRequests::NotLeader(id));
-            }
-        }
+        self.push(recipient, Err(error));
+    }
+
+    fn push(&mut self, Recipient { node, number }: Recipient, page: Result<Page, RequestError>) {
+        self.links.push(node, number, StreamItem::Page(page));
     }
 
     pub(crate) fn on_applied(&mut self, cx: &Ctx<'_>, group: GroupId, events: &[EventKind]) {
@@ -280,17 +279,11 @@ impl Streams {
             && let Some((recipient, page)) = self.subscribers.next_page(cx, &self.live)
         {
             bytes += page.as_ref().map_or(0, Page::size);
-            match recipient {
-                Recipient::Subscription(node, number) => {
-                    self.links.push(node, number, StreamItem::Page(page));
-                }
-                Recipient::Request(id) => self.polls.answer(cx, id, page),
-            }
+            self.push(recipient, page);
         }
 
         self.subscribers.start_loads(cx);
         self.live.output.drop_overflow();
-        self.polls.expire(cx, &mut self.subscribers);
         self.links.flush(cx);
     }
 }

@@ -17,7 +17,6 @@ mod views;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_ledger::FEATURE_LEVEL_SWARMS;
 use quorate_types::deadlines::Deadlines;
 use quorate_types::service::Consistency;
 use quorate_types::swarm::{Envelope, Recipients, SwarmReply, SwarmRequest};
@@ -28,11 +27,12 @@ use self::outgoing::{Outgoing, Unsent};
 use self::polls::LeaderPolls;
 use crate::agents::Agents;
 use crate::cluster::Cluster;
-use crate::context::{Ctx, needs_upgrade};
+use crate::context::Ctx;
 use crate::frame::swarm::SwarmFrame;
 use crate::frame::{CallUpdate, OpResult, OperationError};
 use crate::io::{ApiRequestId, Effect};
 use crate::message::{Purpose, Target};
+use crate::request::not_raised;
 
 /// Requests that wait here or for their recipients, as many as calls. Further ones get `Busy`.
 const REQUESTS_MAX: usize = 10_000;
@@ -204,12 +204,8 @@ impl Swarms {
         envelope: Box<Envelope>,
         deadline: Time,
     ) {
-        if !cx.supports(FEATURE_LEVEL_SWARMS) {
-            let error = match cx.view.node(cx.config.node) {
-                Some(_registered) => needs_upgrade("a broadcast or a direct call"),
-                None => RequestError::Unavailable("this node is still starting".to_owned()),
-            };
-            return respond(cx, id, Err(error));
+        if cx.view.system().needs_initial_raise() {
+            return respond(cx, id, Err(not_raised()));
         }
         if let Err(unsent) = self.outgoing.send(cx, cluster, id, envelope, deadline) {
             self.retry(cx, unsent);

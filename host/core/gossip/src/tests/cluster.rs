@@ -9,7 +9,7 @@ use quorate_types::idempotency::Idempotency;
 use quorate_types::rng::Rng;
 use quorate_types::{Digest, RequestError};
 
-use super::{GossipConfig, Mesh, NAMESPACE, SECOND, put};
+use super::{GossipConfig, Mesh, NAMESPACE, SECOND, put, sibling};
 use crate::store::{STEP_KEYS, TOMBSTONE_TTL};
 
 const MOMENT: Duration = Duration::from_millis(10);
@@ -52,6 +52,26 @@ fn anti_entropy_repairs_only_what_pushes_missed() {
 }
 
 #[test]
+fn put_replaces_what_its_node_has_seen_and_no_concurrent_write() {
+    let mut mesh = Mesh::of(3);
+    mesh.set(0, put("k", "first"));
+    mesh.set(0, put("k", "second"));
+    mesh.run(MOMENT);
+    mesh.assert_everywhere("k", &["second"]);
+
+    mesh.partition(&[0, 0, 1]);
+    mesh.set(1, put("k", "left"));
+    mesh.set(2, put("k", "right"));
+    mesh.heal();
+    mesh.run(SECOND);
+    mesh.assert_everywhere("k", &["left", "right"]);
+
+    mesh.set(0, put("k", "last"));
+    mesh.run(MOMENT);
+    mesh.assert_everywhere("k", &["last"]);
+}
+
+#[test]
 fn concurrent_writes_are_siblings_until_a_write_has_read_them() {
     let mut mesh = Mesh::of(3);
     mesh.set(0, put("k", "first"));
@@ -69,10 +89,10 @@ fn concurrent_writes_are_siblings_until_a_write_has_read_them() {
     mesh.assert_everywhere("other", &["new"]);
 
     let both = mesh.clock(2, "k");
-    let blind = mesh.write(1, put("k", "blind")).unwrap();
+    let blind = mesh.write(1, sibling("k", "blind")).unwrap();
     assert_eq!((blind.siblings, blind.clock), (3, None), "no clock for values that were not read");
     mesh.set(1, put("k", "merged").replacing(both));
-    mesh.set(1, put("k", "blind"));
+    mesh.set(1, sibling("k", "blind"));
     mesh.run(MOMENT);
     mesh.assert_everywhere("k", &["blind", "merged"]);
 }
@@ -110,7 +130,7 @@ fn value_expires_everywhere_and_a_late_copy_gets_only_the_remaining_time() {
     let mut mesh = Mesh::of(3);
     mesh.partition(&[0, 0, 1]);
     mesh.set(0, put("k", "brief").ttl_ms(3_000));
-    mesh.set(0, put("k", "lasting").ttl_ms(9_000));
+    mesh.set(0, sibling("k", "lasting").ttl_ms(9_000));
     mesh.run(2 * SECOND);
     mesh.heal();
     mesh.run(SECOND / 2);
@@ -269,7 +289,8 @@ fn random_history(seed: u64) {
         let (node, key, value) = (below(NODES), format!("k{}", below(6)), step.to_string());
         let reader = below(NODES);
         let (write, read) = match below(20) {
-            0..5 => (put(&key, &value), Vec::new()),
+            0..2 => (sibling(&key, &value), Vec::new()),
+            2..5 => (put(&key, &value), mesh.values(node, &key)),
             5..9 if !mesh.values(reader, &key).is_empty() => {
                 (put(&key, &value).replacing(mesh.clock(reader, &key)), mesh.values(reader, &key))
             }

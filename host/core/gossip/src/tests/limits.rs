@@ -8,7 +8,7 @@ use quorate_types::idempotency::Idempotency;
 use quorate_types::{Digest, RequestError};
 
 use super::mesh::id;
-use super::{GossipConfig, Mesh, NAMESPACE, SECOND, put};
+use super::{GossipConfig, Mesh, NAMESPACE, SECOND, put, sibling};
 use crate::Lagged;
 use crate::store::RECEIPT_BYTES_MAX;
 
@@ -62,7 +62,7 @@ fn invalid_writes_get_typed_errors_and_change_nothing() {
     // A clock that is only slightly ahead cannot be told from a valid one, and hides no later write.
     mesh.set(1, ahead(1000));
     mesh.run(SECOND);
-    mesh.set(0, put("k", "later"));
+    mesh.set(0, sibling("k", "later"));
     mesh.run(SECOND);
     mesh.assert_everywhere("k", &["later", "x"]);
 }
@@ -72,11 +72,12 @@ fn sibling_limits_bind_clients_but_lose_no_concurrent_write() {
     let mut mesh = Mesh::of(2);
     mesh.partition(&[0, 1]);
     for node in [0, 1] {
-        (0..SIBLINGS_MAX).for_each(|number| mesh.set(node, put("k", &format!("{node}.{number}"))));
-        assert_full(mesh.write(node, put("k", "more")), "pass its clock");
+        (0..SIBLINGS_MAX)
+            .for_each(|number| mesh.set(node, sibling("k", &format!("{node}.{number}"))));
+        assert_full(mesh.write(node, sibling("k", "more")), "pass its clock");
     }
-    (0..4).for_each(|fill| mesh.set(0, large("large", fill)));
-    assert_full(mesh.write(0, put("large", "more")), "256 KiB");
+    (0..4).for_each(|fill| mesh.set(0, large("large", fill).replacing(Clock::default())));
+    assert_full(mesh.write(0, sibling("large", "more")), "256 KiB");
     mesh.heal();
     mesh.run(SECOND);
     assert_eq!(mesh.values(1, "k").len(), 2 * SIBLINGS_MAX);

@@ -38,8 +38,9 @@ fn play(steps: Vec<Step>) -> History {
         let dot = Dot { writer: Writer { boot: 1, node: NodeId(at as u64) }, counter };
         let put = GossipWrite::put("k", counter.to_string());
         let (write, replaced) = match action {
-            0 | 1 => (Some(put), BTreeSet::new()),
-            2 => (Some(put.ttl_ms(counter)), BTreeSet::new()),
+            0 => (Some(put), held(own)),
+            1 => (Some(put.replacing(Entry::default().clock)), BTreeSet::new()),
+            2 => (Some(put.ttl_ms(counter)), held(own)),
             3 => (Some(put.replacing(earlier.clock.clone())), held(&earlier)),
             4 => (Some(put.last_writer_wins()), held(own)),
             5 => (Some(GossipWrite::delete("k")), held(own)),

@@ -16,10 +16,8 @@ use quorate_types::view::CallSpec;
 use quorate_types::{AgentId, CallId, Incarnation, NodeId, Time};
 
 use crate::context::Ctx;
-use crate::frame::{CallFrame, CallUpdate, FEATURE_LEVEL_COMPACT_CALLS};
+use crate::frame::{CallFrame, CallUpdate};
 
-/// The feature level that adds `CallUpdate::TooLate` and `CallUpdate::Delayed`.
-const FEATURE_LEVEL_CALL_TIMING: u32 = 17;
 /// Calls that may wait for each slot of an agent, besides the running one (a bulkhead).
 pub(super) const QUEUED_PER_SLOT: u32 = 3;
 /// A call that has waited this long has found every agent full.
@@ -95,7 +93,7 @@ impl CallKey {
     pub(super) fn send_reply(self, cx: &mut Ctx<'_>, sent_bytes: u64, mut rest: Bytes) {
         let total = sent_bytes + u64::try_from(rest.len()).unwrap_or(u64::MAX);
         while !rest.is_empty() {
-            if rest.len() <= CALL_BYTES_MAX && cx.supports(FEATURE_LEVEL_COMPACT_CALLS) {
+            if rest.len() <= CALL_BYTES_MAX {
                 let last = CallFrame::LastChunk(self.call, self.attempt, total, rest);
                 return cx.send_call(self.from, last);
             }
@@ -104,19 +102,14 @@ impl CallKey {
         self.send(cx, CallUpdate::Done(total));
     }
 
-    fn knows_timing(self, cx: &Ctx<'_>) -> bool {
-        self.from == cx.config.node || cx.supports(FEATURE_LEVEL_CALL_TIMING)
-    }
-
     /// Refuses an attempt that the agent would not finish in time.
     pub(super) fn refuse_as_late(self, cx: &mut Ctx<'_>) {
-        let update = if self.knows_timing(cx) { CallUpdate::TooLate } else { CallUpdate::Busy };
-        self.send(cx, update);
+        self.send(cx, CallUpdate::TooLate);
     }
 
     /// Tells the router if an attempt that starts now has lost much of its time in a queue.
     pub(super) fn report_delay(self, cx: &mut Ctx<'_>, budget: Budget) {
-        if budget.left(cx.now.mono) < budget.nearly_all() && self.knows_timing(cx) {
+        if budget.left(cx.now.mono) < budget.nearly_all() {
             self.send(cx, CallUpdate::Delayed);
         }
     }

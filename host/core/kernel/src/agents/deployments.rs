@@ -16,13 +16,12 @@ use quorate_types::agent_log::LogLine;
 use quorate_types::deployment::{
     CheckedComponent, DeploymentName, DeploymentRequest, DeploymentSpec,
 };
-use quorate_types::feature_level::FEATURE_LEVEL_SOURCE;
 use quorate_types::{Digest, GroupId, Reply, RequestError, Time};
 
 use self::replicas::Replicas;
 use self::unused_versions::Collector;
 use super::hosted::HostedAgents;
-use crate::context::{Ctx, needs_upgrade};
+use crate::context::Ctx;
 use crate::hosting::DeploymentLoad;
 use crate::io::{DryRun, Effect, Preparation, PreparationError, PreparedComponent, Ticket};
 use crate::message::PendingId;
@@ -84,9 +83,6 @@ impl Deployments {
     }
 
     pub(super) fn serve(&mut self, cx: &mut Ctx<'_>, id: PendingId, request: DeploymentRequest) {
-        if request.level() > 1 && !cx.supports(request.level()) {
-            return cx.reject(id, needs_upgrade("this deployment"));
-        }
         let system = cx.view.system();
         let deploys = matches!(request, DeploymentRequest::Deploy(..));
         let command = match request {
@@ -171,9 +167,6 @@ impl Deployments {
             }
             Ok(PreparedComponent { origin, name: plugin, sources, .. }) => {
                 let from_source = !sources.is_empty();
-                if from_source && !cx.supports(FEATURE_LEVEL_SOURCE) {
-                    return cx.reject(request, needs_upgrade("a deployment from source"));
-                }
                 DeploymentCommand::Deploy(Box::new(NewDeployment {
                     id,
                     plugin,
@@ -240,7 +233,7 @@ fn preparation(cx: &Ctx<'_>, digest: Digest, load: DeploymentLoad) -> Preparatio
         slot: String::new(),
         digest,
         allow_slow: true,
-        trust: cx.trust(),
+        trust: cx.view.system().trust(),
         dry_run: None,
         in_use: BTreeSet::new(),
         deployment: Some(Box::new(load)),

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_ledger::{FEATURE_LEVEL_DRAINS, Tag};
+use quorate_ledger::Tag;
 use quorate_types::doctor::DrainProgress;
 use quorate_types::service::NodePhase;
-use quorate_types::{CallId, GroupId};
+use quorate_types::{CallId, GroupId, NodeId};
 
 use super::Agents;
 use crate::context::Ctx;
@@ -15,6 +15,8 @@ use crate::frame::Operation;
 /// The time for which a stopping node waits for calls that have no agent. Its own workers have moved
 /// by then, or cannot move.
 const REROUTE_WAIT: Duration = Duration::from_secs(3);
+/// The time in which nodes that got their stop signals together have all told the log.
+const JOINT_STOP_WAIT: Duration = Duration::from_millis(500);
 
 impl Agents {
     /// Drains this node until it restarts, unless it has no agents that could move.
@@ -22,7 +24,6 @@ impl Agents {
         self.stopping_since = Some(cx.now.mono);
 
         if let Some(incarnation) = self.node_incarnation()
-            && cx.supports(FEATURE_LEVEL_DRAINS)
             && cx.view.find_agents(&[Tag::Node(cx.config.node)]).next().is_some()
         {
             self.announces_stop = true;
@@ -35,6 +36,7 @@ impl Agents {
         &self,
         cx: &Ctx<'_>,
         entered: impl Iterator<Item = (CallId, bool)>,
+        has_quorum: bool,
     ) -> DrainProgress {
         let own = cx.config.node;
         let logged = cx.view.system().phase(own);
@@ -53,6 +55,9 @@ impl Agents {
             }
         }
 
+        // Without a mark in the log, new tasks take the place of those that end.
+        let own_tasks = if logged == NodePhase::Serving { 0 } else { self.hosted.task_count() };
+
         let workers = cx.view.find_agents(&[Tag::Node(own), Tag::External]);
         DrainProgress {
             is_unannounced: self.announces_stop && logged != NodePhase::Stopping,
@@ -60,9 +65,24 @@ impl Agents {
             pinned_calls,
             deployments: moving_deployments(cx),
             calls: calls.len(),
-            // Without a mark in the log, new tasks take the place of those that end.
-            tasks: if logged == NodePhase::Serving { 0 } else { self.hosted.task_count() },
+            tasks: own_tasks + self.tasks_of_stopping_peers(cx),
+            lacks_quorum: !has_quorum,
         }
+    }
+
+    /// When a whole cluster stops, its idle servers stay as the quorum that records these results.
+    fn tasks_of_stopping_peers(&self, cx: &Ctx<'_>) -> usize {
+        let Some(since) = self.stopping_since.filter(|_since| !cx.is_worker()) else { return 0 };
+        let may_be_stopping = |node: &NodeId| {
+            cx.now.mono < since + JOINT_STOP_WAIT
+                || cx.view.system().phase(*node) == NodePhase::Stopping
+        };
+
+        let peers = cx.state.connected.iter().copied().filter(|node| *node != cx.config.node);
+        let agents = peers
+            .filter(may_be_stopping)
+            .flat_map(|node| cx.view.find_agents(&[Tag::Node(node), Tag::Hosted]));
+        agents.map(|agent| cx.view.leases_count(agent.id)).sum()
     }
 
     /// Routers choose a drained node's hosted agent only if they have no other. It answers while a

@@ -15,7 +15,7 @@ use quorate_types::deadlines::Deadlines;
 use quorate_types::rng::Rng;
 use quorate_types::run::Pause;
 use quorate_types::service::{NodePhase, WorkflowRequest};
-use quorate_types::worker::{AttemptEnd, Deferral, PolledWork, WorkerCallId, WorkerRequest};
+use quorate_types::worker::{AttemptEnd, Deferral, Work, WorkerCallId, WorkerRequest};
 use quorate_types::workflow::JournalWrite;
 use quorate_types::{AgentId, AgentSpec, Incarnation, NodeId, Reply, Request, RequestError, Time};
 
@@ -75,8 +75,10 @@ impl ExternalWorkers {
 
     pub(super) fn on_poll(&mut self, cx: &mut Ctx<'_>, starts: &mut Starts, poll: Poll) {
         let is_paused = self.liveness.is_paused((poll.agent, poll.incarnation));
-        if poll.is_pushed && (is_paused || cx.state.is_stopping) {
-            return cx.reply(poll.id, Reply::Work(PolledWork::default()));
+        // Only the worker's own polls list its leases. Those that the node repeats end no pause.
+        let is_repeated = poll.feeds_stream && poll.holding.is_none();
+        if is_repeated && (is_paused || cx.state.is_stopping) {
+            return cx.reply(poll.id, Reply::Work(Work::default()));
         }
         // This also sends those workers to another node that know nothing of drains.
         if cx.state.is_stopping {
@@ -91,6 +93,8 @@ impl ExternalWorkers {
         // A draining worker waits for its earlier polls, because dropping one could lose a call.
         if poll.is_paused() {
             self.end_polls(cx, poll.agent);
+        } else if poll.feeds_stream && !is_repeated {
+            self.end_larger_credits(cx, &poll);
         }
         self.open_poll(cx, starts, poll);
     }
@@ -106,12 +110,15 @@ impl ExternalWorkers {
     }
 
     pub(super) fn on_record_changed(&mut self, cx: &mut Ctx<'_>, change: &AgentChange) {
-        if let (Some(before), Some(after)) = (&change.before, &change.after)
-            && before.incarnation != after.incarnation
-            && !before.spec.hosted
-            && !after.spec.hosted
-        {
+        let (Some(before), Some(after)) = (&change.before, &change.after) else { return };
+        if before.spec.hosted || after.spec.hosted {
+            return;
+        }
+
+        if before.incarnation != after.incarnation {
             self.calls.on_replaced(cx, after);
+        } else if before.spec.node != after.spec.node {
+            self.calls.take_over_load(cx, after);
         }
     }
 
@@ -212,8 +219,8 @@ impl ExternalWorkers {
             RelayFrame::Withdraw(poll, worker) => {
                 calls.on_withdrawn(cx.now.mono, from, poll, worker)
             }
-            RelayFrame::Hand { poll, calls, cancelled, heads } => {
-                let work = PolledWork { leases: Vec::new(), calls, cancelled, heads };
+            RelayFrame::Hand { poll, calls, cancelled, heads, broadcasts } => {
+                let work = Work { leases: Vec::new(), calls, cancelled, heads, broadcasts };
                 if self.call_polls.on_handed(cx, from, poll, work) {
                     self.keep_offer(cx.now.mono, poll);
                     self.on_request_closed(cx, poll);

@@ -5,6 +5,7 @@
 mod calls;
 mod lifecycle;
 mod metrics;
+mod plugin_versions;
 mod running_tasks;
 mod sources;
 mod supervision;
@@ -53,10 +54,14 @@ pub(crate) struct HostedAgents {
     metrics: MetricReports,
     last_work: u64,
     replicas: BTreeMap<usize, LocalAgent>,
-    /// Replicas from source whose swarms have changed since they registered, until the log knows.
+    /// Replicas whose swarms have changed since they registered, until the log knows.
     unreported_swarms: BTreeSet<usize>,
     /// Replicas that get no new work, and the time from which each may stop.
     stopping: BTreeMap<usize, Time>,
+    /// Replicas that register again with another `standby_for` once they are idle, because a new
+    /// incarnation would end their running attempts.
+    changing_role: BTreeSet<usize>,
+    /// The time of the next check whether those two kinds of replica are idle.
     stop_at: Option<Time>,
 }
 
@@ -82,10 +87,6 @@ impl HostedAgents {
 
     pub(super) fn index_of(&self, agent: AgentId, incarnation: Incarnation) -> Option<usize> {
         self.table.index_of(agent, incarnation)
-    }
-
-    pub(super) fn registered(&self) -> impl Iterator<Item = AgentId> {
-        self.table.registered().into_iter().map(|(_index, (agent, _incarnation))| agent)
     }
 
     pub(super) fn task_count(&self) -> usize {
@@ -120,6 +121,7 @@ impl HostedAgents {
     pub(super) fn tick(&mut self, cx: &mut Ctx<'_>) {
         if self.stop_at.take_if(|at| *at <= cx.now.mono).is_some() {
             self.stop_idle_replicas(cx);
+            self.change_idle_roles(cx);
         }
         self.tick_lifecycle(cx);
         self.tick_tasks(cx);
@@ -202,7 +204,8 @@ impl HostedAgents {
         }
     }
 
-    /// Renews the agents' leases, and repeats the starts of their tasks and their metrics.
+    /// Renews the agents' leases, and repeats the starts of their tasks, their metrics, and any version
+    /// that the log lacks.
     pub(super) fn send_heartbeat(&mut self, cx: &mut Ctx<'_>, starts: &mut Starts) {
         let busy = self.table.with_tasks();
         if !busy.is_empty() {
@@ -214,6 +217,10 @@ impl HostedAgents {
             |index| Some((self.table.registration(index)?, self.versions.current(index)));
         for (agent, metrics) in self.metrics.take_due(cx.now.mono, reporter) {
             cx.post(Message::MetricsReported(None, agent, metrics));
+        }
+
+        for (index, _registration) in self.table.registered() {
+            self.report_plugin_version(cx, index);
         }
     }
 
@@ -243,7 +250,8 @@ impl HostedAgents {
         self.replicas.contains_key(&index) && !self.stopping.contains_key(&index)
     }
 
-    /// Moves a replica to another revision of its deployment.
+    /// Moves a replica to another revision of its deployment. The replica keeps its incarnation, and
+    /// with it its leases: the node reports new slots and swarms to the log.
     pub(super) fn update_replica(
         &mut self,
         cx: &mut Ctx<'_>,
@@ -251,24 +259,23 @@ impl HostedAgents {
         local: LocalAgent,
         version: Digest,
     ) {
-        let needs_registration = self.replicas.get(&index).is_some_and(|old| {
-            // A worker's source may change these at any save, so its node reports them instead.
-            let is_reported = !old.profile.sources.is_empty() && !local.profile.sources.is_empty();
-            old.standby_for != local.standby_for
-                || !is_reported && (old.slots, &old.swarms) != (local.slots, &local.swarms)
-        });
-        if self.replicas.get(&index).is_some_and(|old| old.swarms != local.swarms)
-            && !needs_registration
-        {
-            self.unreported_swarms.insert(index);
+        if let Some(old) = self.replicas.get(&index) {
+            if old.swarms != local.swarms {
+                self.unreported_swarms.insert(index);
+            }
+            if old.standby_for != local.standby_for {
+                self.changing_role.insert(index);
+            }
         }
 
         let weight = local.weight;
         let previous = self.versions.set(cx.config, index, version, local.capabilities.clone());
         self.table.set_slots(index, local.slots);
         self.replicas.insert(index, local);
+        self.change_idle_roles(cx);
+
         // The new revision may fix the crashes, so a suspension ends.
-        if self.lifecycle.resume(index) || needs_registration {
+        if self.lifecycle.resume(index) {
             self.table.unregister(index);
             self.register(cx, index);
         } else if let Some((agent, _incarnation)) = self.table.registration(index) {
@@ -295,6 +302,7 @@ impl HostedAgents {
     pub(super) fn remove_replica(&mut self, cx: &mut Ctx<'_>, index: usize) {
         if self.replicas.remove(&index).is_some() {
             self.stopping.remove(&index);
+            self.changing_role.remove(&index);
             self.unreported_swarms.remove(&index);
             self.table.remove(index);
             self.lifecycle.remove(index);
@@ -321,6 +329,20 @@ impl HostedAgents {
             self.remove_replica(cx, index);
         }
         self.stop_at = (!self.stopping.is_empty()).then(|| now + STOP_INTERVAL);
+    }
+
+    fn change_idle_roles(&mut self, cx: &mut Ctx<'_>) {
+        let idle = self.changing_role.extract_if(.., |index| self.table.is_idle(*index));
+        for index in idle.collect::<Vec<_>>() {
+            if self.runs_replica(index) {
+                self.table.unregister(index);
+                self.register(cx, index);
+            }
+        }
+
+        if !self.changing_role.is_empty() {
+            self.stop_at.get_or_insert(cx.now.mono + STOP_INTERVAL);
+        }
     }
 }
 

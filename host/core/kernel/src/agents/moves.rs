@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quorate_ledger::{AgentChange, FEATURE_LEVEL_DRAINS};
+use quorate_ledger::AgentChange;
 use quorate_types::deadlines::Deadlines;
 use quorate_types::{AgentId, Time};
 
@@ -32,7 +32,7 @@ impl Moves {
 
         let has_moved =
             before.incarnation == after.incarnation && before.spec.node != after.spec.node;
-        if !has_moved || !cx.supports(FEATURE_LEVEL_DRAINS) {
+        if !has_moved {
             return;
         }
         if before.spec.node == own {

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_ledger::{FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_WORKERS};
 use quorate_types::member::{MemberRequest, NewVoters, NodeRequest};
 use quorate_types::quorum::VOTERS_MAX;
 use quorate_types::{GroupId, NodeId, Reply, Request, RequestError, Time};
@@ -77,13 +76,11 @@ impl Cluster {
                  member restrict`"
             );
         }
-        self.autopilot.has_unlisted_labels = differ
-            && !are_fixed
-            && cx.supports(FEATURE_LEVEL_WORKERS)
-            && list.get(cx.config.node).is_some();
+        self.autopilot.has_unlisted_labels =
+            differ && !are_fixed && list.get(cx.config.node).is_some();
         let overdue = self.overdue_workers(cx);
         let is_waiting = self.autopilot.in_flight > 0 || self.autopilot.paused_until.is_some();
-        if is_waiting || !cx.supports(FEATURE_LEVEL_ACCESS) {
+        if is_waiting {
             return;
         }
         let groups = cx.config.layout.groups().filter(|group| self.grown(cx, *group).is_some());

@@ -111,7 +111,7 @@ impl Cluster {
         self.drains.attempts += 1;
         for (turn, group) in (self.drains.attempts..).zip(cx.config.layout.groups()) {
             let successors = self.successors(cx, group, cx.config.node);
-            if cx.state.leads(group) && !successors.is_empty() {
+            if cx.state.is_elected(group) && !successors.is_empty() {
                 // A failure needs no handling, because the next attempt follows anyway.
                 cx.change_group(group, GroupChange::Rebalance(successors[turn % successors.len()]));
             }

@@ -1,176 +1,85 @@
-//! The feature level: the set of features that every member is known to support.
+//! Raises the feature level: the version of the replicated rules that the cluster has agreed on.
 //!
-//! The level is raised once all members report support, either on request or by the first leader of
-//! a new cluster, which has no older binary to roll back to. It is never lowered. A binary below
-//! the level halts at the entry or snapshot that raises it, so an outdated member or a silent server
-//! blocks the raise and is named in the error.
-
-use std::time::Duration;
+//! The level is never lowered. A binary below the level halts at the entry or snapshot that raises
+//! it, so an outdated member blocks the raise and is named in the error. A silent server may be
+//! outdated too. It blocks every raise except the [initial one](super::initial_raise), without
+//! which the cluster could not even remove that server.
 
 use quorate_ledger::SystemCommand;
-use quorate_types::member::{MemberRequest, NewLevel};
 use quorate_types::view::NodeView;
-use quorate_types::{GroupId, NodeId, Reply, Request, RequestError, Time};
+use quorate_types::{NodeId, Reply, RequestError};
 
 use super::Cluster;
-use crate::context::{Ctx, NodeState};
-use crate::frame::{OpResult, OperationError};
-use crate::message::{Message, PendingId, Purpose, Target};
-use crate::request::Requests;
+use super::initial_raise::{self, list};
+use crate::context::Ctx;
+use crate::message::PendingId;
 
-/// The pause between initial raises, since a new cluster's members may start one by one.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// For this long after its start, a node is not ready until the initial raise is done. Earlier
-/// requests would be served at the lowest level.
-const GRACE_PERIOD: Duration = Duration::from_secs(5);
-/// The time for all members to report and for the raise to commit.
-const RAISE_TIMEOUT: Duration = Duration::from_secs(10);
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum InitialRaise {
-    /// This node did not seed the cluster, or has finished.
-    #[default]
-    Idle,
-    DueAt(Time),
-    InFlight,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Bootstrap {
-    raise: InitialRaise,
-    in_grace_period: bool,
-}
-
-impl Bootstrap {
-    pub(super) fn on_seeded(&mut self) {
-        self.raise = InitialRaise::DueAt(Time::ZERO);
-    }
-
-    pub(super) fn on_raised(&mut self, cx: &Ctx<'_>, result: OpResult) {
-        if self.raise != InitialRaise::InFlight {
-            return;
-        }
-        self.raise = match result {
-            Err(OperationError::Refused(
-                RequestError::Timeout(_) | RequestError::Unavailable(_),
-            ))
-            | Err(OperationError::NotLeader(_)) => InitialRaise::DueAt(cx.now.mono + RETRY_DELAY),
-            Err(OperationError::Refused(error)) => {
-                tracing::warn!(%error, "cannot raise the new cluster's feature level");
-                InitialRaise::Idle
-            }
-            Ok(_) => InitialRaise::Idle,
-        };
-    }
-}
-
-/// Starts a raise by asking every member which level it supports.
-pub(super) fn raise(cx: &mut Ctx<'_>, id: PendingId, to: Option<u32>) {
+/// Proposes the raise, or refuses it, after the connected nodes have reported their status.
+pub(super) fn decide(
+    cx: &mut Ctx<'_>,
+    cluster: &Cluster,
+    id: PendingId,
+    to: Option<u32>,
+    nodes: &[NodeView],
+) {
     let current = cx.view.system().feature_level();
-    match to {
-        Some(level) if level < current => {
-            let reason = format!("the feature level is {current} and is never lowered");
-            cx.reject(id, RequestError::Conflict(reason));
+    let chosen = if cx.view.system().needs_initial_raise() {
+        initial_raise::choose_level(cx, cluster, nodes, to)
+    } else {
+        choose_level(nodes, &silent_servers(cx, nodes), current, to)
+    };
+
+    match chosen {
+        Ok(level) if level == current => cx.reply(id, Reply::Done),
+        Ok(level) => {
+            tracing::info!(from = current, to = level, "raising the feature level");
+            cx.propose_for(id, SystemCommand::RaiseFeatureLevel(level));
         }
-        Some(level) if level == current => cx.reply(id, Reply::Done),
-        Some(_) | None => cx.post(Message::ClusterStatus(id)),
+        Err(reason) => cx.reject(id, RequestError::Conflict(reason)),
     }
 }
 
-impl Cluster {
-    pub(super) fn finish_raise(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        requests: &Requests,
-        id: PendingId,
-        to: Option<u32>,
-        nodes: &[NodeView],
-    ) {
-        // A worker that is away has no log to halt, and checks the level when it returns.
-        let members = cx.view.member_list().servers().map(|member| member.id);
-        let silent = members.filter(|id| nodes.iter().all(|view| view.node != *id)).collect();
-        let current = cx.view.system().feature_level();
-        match choose_level(nodes, silent, current, to) {
-            Ok(level) if level == current => cx.reply(id, Reply::Done),
-            Ok(level) => {
-                tracing::info!(from = current, to = level, "raising the feature level");
-                cx.propose_for(id, SystemCommand::RaiseFeatureLevel(level));
-            }
-            Err(Blocker { reason, is_transient }) => {
-                if is_transient && requests.has_purpose(id, Purpose::RaiseInitialLevel) {
-                    self.bootstrap.raise = InitialRaise::DueAt(cx.now.mono + RETRY_DELAY);
-                }
-                cx.reject(id, RequestError::Conflict(reason));
-            }
-        }
-    }
-
-    pub(crate) fn is_bootstrapping(&self, state: &NodeState) -> bool {
-        // Only the first leader raises the level, so every other node must see it in the log.
-        let system = state.view.system();
-        let is_raised = system.feature_level() > 1 || system.supported_level() == 1;
-        let is_done = system.member_list().is_seeded()
-            && is_raised
-            && self.bootstrap.raise == InitialRaise::Idle;
-        state.config.raise_level_on_bootstrap && self.bootstrap.in_grace_period && !is_done
-    }
-
-    pub(crate) fn tick_bootstrap(&mut self, cx: &mut Ctx<'_>) {
-        self.bootstrap.in_grace_period = cx.now.mono < Time::ZERO + GRACE_PERIOD;
-        let (InitialRaise::DueAt(at), true) =
-            (self.bootstrap.raise, cx.view.member_list().is_seeded())
-        else {
-            return;
-        };
-        if !cx.config.raise_level_on_bootstrap || !cx.state.leads(GroupId::SYSTEM) {
-            self.bootstrap.raise = InitialRaise::Idle;
-        } else if at <= cx.now.mono {
-            self.bootstrap.raise = InitialRaise::InFlight;
-            let request = Request::Membership(MemberRequest::Level(NewLevel { to: None }));
-            cx.request(Purpose::RaiseInitialLevel, Target::SYSTEM, request, RAISE_TIMEOUT);
-        }
-    }
-}
-
-#[derive(Debug)]
-struct Blocker {
-    reason: String,
-    /// Whether the only problem is a silent member, which may still start.
-    is_transient: bool,
+/// A worker node that is away has no log to halt, and checks the level when it returns.
+fn silent_servers(cx: &Ctx<'_>, nodes: &[NodeView]) -> Vec<NodeId> {
+    let servers = cx.view.member_list().servers().map(|server| server.id);
+    servers.filter(|id| nodes.iter().all(|view| view.node != *id)).collect()
 }
 
 fn choose_level(
     nodes: &[NodeView],
-    silent: Vec<NodeId>,
+    silent: &[NodeId],
     current: u32,
     to: Option<u32>,
-) -> Result<u32, Blocker> {
+) -> Result<u32, String> {
+    match to {
+        Some(level) if level == current => return Ok(current),
+        Some(level) if level < current => {
+            return Err(format!("the feature level is {current} and is never lowered"));
+        }
+        Some(_) | None => {}
+    }
     if !silent.is_empty() {
-        let reason = format!(
+        return Err(format!(
             "{} did not answer, and raising the feature level requires every member; start it, or \
              remove it permanently: quorate cluster member remove",
-            join(&silent)
-        );
-        return Err(Blocker { reason, is_transient: true });
+            list(silent)
+        ));
     }
+
     let lowest = nodes.iter().map(|view| view.knows_level).min().unwrap_or(current);
     let highest = nodes.iter().map(|view| view.knows_level).max().unwrap_or(current);
     let wanted = to.unwrap_or(if lowest > current { lowest } else { highest });
     if wanted <= lowest {
         return Ok(wanted.max(current));
     }
+
     let behind = nodes.iter().filter(|view| view.knows_level < wanted);
     let behind: Vec<NodeId> = behind.map(|view| view.node).collect();
-    let reason = format!(
+    Err(format!(
         "the binary of {} supports feature level {lowest} at most, not {wanted}; upgrade it, \
          then run: quorate cluster feature-level raise",
-        join(&behind)
-    );
-    Err(Blocker { reason, is_transient: false })
-}
-
-fn join(nodes: &[NodeId]) -> String {
-    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+        list(&behind)
+    ))
 }
 
 #[cfg(test)]
@@ -181,36 +90,38 @@ mod tests {
 
     fn node(node: u64, supported: u32) -> NodeView {
         let (groups, policies) = (Vec::new(), BTreeMap::new());
-        NodeView { node: NodeId(node), groups, feature_level: 1, knows_level: supported, policies }
+        NodeView { node: NodeId(node), groups, feature_level: 30, knows_level: supported, policies }
     }
 
-    fn blocker(nodes: &[NodeView], silent: &[u64], to: Option<u32>) -> String {
-        let silent = silent.iter().copied().map(NodeId).collect();
-        choose_level(nodes, silent, 1, to).expect_err("blocked").reason
+    fn refusal(nodes: &[NodeView], silent: &[NodeId], to: Option<u32>) -> String {
+        choose_level(nodes, silent, 30, to).expect_err("refused")
     }
 
     #[test]
     fn level_is_raised_to_the_highest_common_level() {
-        let all = [node(1, 3), node(2, 2), node(3, 3)];
-        let raised =
-            |nodes: &[NodeView], current, to| choose_level(nodes, Vec::new(), current, to).ok();
-        assert_eq!(raised(&all, 1, None), Some(2), "the highest common level");
-        assert_eq!(raised(&all, 2, Some(2)), Some(2));
-        assert_eq!(raised(&[node(1, 1)], 1, None), Some(1), "nothing to raise");
+        let all = [node(1, 33), node(2, 32), node(3, 33)];
+        assert_eq!(choose_level(&all, &[], 30, None), Ok(32));
+        assert_eq!(choose_level(&all, &[], 30, Some(31)), Ok(31));
+        assert_eq!(choose_level(&[node(1, 30)], &[], 30, None), Ok(30), "nothing to raise");
+    }
+
+    #[test]
+    fn level_is_never_lowered() {
+        assert!(refusal(&[node(1, 31)], &[], Some(29)).contains("never lowered"));
+        assert_eq!(choose_level(&[node(1, 31)], &[NodeId(2)], 30, Some(30)), Ok(30));
     }
 
     #[test]
     fn outdated_and_silent_members_are_named() {
-        let reason = blocker(&[node(1, 2), node(2, 1), node(3, 1)], &[], None);
-        assert!(
-            reason.starts_with("the binary of n2, n3") && reason.contains("level 1 at most, not 2")
-        );
-        let reason = blocker(&[node(1, 2)], &[], Some(4));
-        assert!(reason.contains("n1") && reason.contains("not 4"), "{reason}");
-        let reason = blocker(&[node(1, 2)], &[2, 3], None);
-        assert!(
-            reason.contains("n2, n3 did not answer") && reason.contains("member remove"),
-            "{reason}"
-        );
+        let reason = refusal(&[node(1, 31), node(2, 30), node(3, 30)], &[], None);
+        assert!(reason.starts_with("the binary of n2, n3"), "{reason}");
+        assert!(reason.contains("level 30 at most, not 31"), "{reason}");
+
+        let reason = refusal(&[node(1, 31)], &[], Some(34));
+        assert!(reason.contains("n1") && reason.contains("not 34"), "{reason}");
+
+        let reason = refusal(&[node(1, 31)], &[NodeId(2), NodeId(3)], None);
+        assert!(reason.contains("n2, n3 did not answer"), "{reason}");
+        assert!(reason.contains("member remove"), "{reason}");
     }
 }

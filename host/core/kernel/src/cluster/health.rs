@@ -93,6 +93,11 @@ impl Cluster {
         (is_usable && self.quorum_loss(cx, group).is_none()).then_some(leader)
     }
 
+    /// Whether this node can reach a leader of the system group that has its quorum.
+    pub(crate) fn has_quorum(&self, cx: &Ctx<'_>) -> bool {
+        self.live_leader(cx, GroupId::SYSTEM).is_some()
+    }
+
     pub(super) fn tick_health(&mut self, cx: &mut Ctx<'_>) {
         let now = cx.now.mono;
         if self.health.check_at.is_none_or(|at| at > now) {

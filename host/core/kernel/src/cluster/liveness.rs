@@ -22,9 +22,6 @@ use crate::screen;
 const IDLE: LoadSample =
     LoadSample { in_flight: 0, load: 0, latency_us: 0, success_ppm: 1_000_000 };
 
-/// The feature level from which servers relay frames around cut links.
-const FEATURE_LEVEL_RELAY: u32 = 17;
-
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The search for gossip records of removed agents. It runs at the first tick after `due`.
@@ -160,8 +157,7 @@ impl Cluster {
                 }
                 gossip::Effect::LinkChanged(_node) => self.health.invalidate(cx.now.mono),
                 gossip::Effect::Relay { node, via } => {
-                    let is_skipped = cx.config.faults.injected().link_not_relayed;
-                    if cx.supports(FEATURE_LEVEL_RELAY) && !is_skipped {
+                    if !cx.config.faults.injected().link_not_relayed {
                         cx.emit(Effect::Relay(node, via));
                     }
                 }

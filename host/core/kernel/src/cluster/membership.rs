@@ -10,18 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_ledger::{ClusterMember, MemberList, Outcome, Reservation, SystemCommand};
-use quorate_types::member::{MemberRequest, NewLeader, NewLevel, NewMember, NewVoters};
+use quorate_types::member::{MemberRequest, NewLeader, NewMember, NewVoters};
 use quorate_types::quorum::check_voter_change;
 use quorate_types::{GroupId, NodeId, Reply, RequestError, Time};
 
-use super::{Cluster, feature_level};
+use super::Cluster;
 use crate::context::Ctx;
 use crate::io::{ChangeResult, GroupChange, GroupChangeError, MemberInfo, ProposalResult, Ticket};
 use crate::message::{Message, PendingId, ToRequests};
 use crate::request::Requests;
-
-/// From this level a group may drop a lost voter, because every leader can grow an even number.
-const FEATURE_LEVEL_LOST_VOTERS: u32 = 17;
 
 /// The pause after a reconciliation step, unless Raft reports the group's new members first.
 const STEP_PAUSE: Duration = Duration::from_millis(500);
@@ -90,7 +87,7 @@ impl Cluster {
         led: GroupId,
         request: MemberRequest,
     ) {
-        if !cx.view.member_list().is_seeded() {
+        if !cx.view.member_list().is_seeded() && !matches!(request, MemberRequest::Level(_)) {
             // A new leader seeds the list first. The request waits as if there were no leader.
             return cx.post(ToRequests::NotLeader(id));
         }
@@ -101,14 +98,11 @@ impl Cluster {
             }
             MemberRequest::Remove(node) | MemberRequest::ForceRemove(node) => {
                 if let Some(group) = self.voter_in(cx, node) {
-                    let mut reason = format!(
+                    let reason = format!(
                         "node {node} votes in group {group}, or is about to; first set the voters \
-                         without it: `quorate cluster voters set A,B,C`"
+                         without it: `quorate cluster voters set A,B,C`. Or stop it: `quorate \
+                         cluster member remove` takes away the vote of a node that is down"
                     );
-                    if cx.supports(FEATURE_LEVEL_LOST_VOTERS) {
-                        reason += ". Or stop it: `quorate cluster member remove` takes away the \
-                                   vote of a node that is down";
-                    }
                     return cx.reject(id, RequestError::Conflict(reason));
                 }
 
@@ -134,7 +128,8 @@ impl Cluster {
             }
             MemberRequest::Lead(NewLeader { to, .. }) => GroupChange::TransferLeadership(to),
             MemberRequest::Voters(change) => return self.set_voters(cx, requests, id, change),
-            MemberRequest::Level(NewLevel { to }) => return feature_level::raise(cx, id, to),
+            // The level is chosen once the members have reported what they support.
+            MemberRequest::Level(_) => return cx.post(Message::ClusterStatus(id)),
         };
         let ticket = cx.change_group(led, change);
         cx.post(ToRequests::Bind(ticket, id));
@@ -150,7 +145,7 @@ impl Cluster {
     ) {
         let NewVoters { group, voters } = &change;
         let old: BTreeSet<NodeId> = self.members.voters(*group).into_iter().collect();
-        let is_lost = |node| cx.supports(FEATURE_LEVEL_LOST_VOTERS) && !self.is_reachable(cx, node);
+        let is_lost = |node| !self.is_reachable(cx, node);
         if let Err(error) = check_voter_change(&old, voters, is_lost) {
             return cx.reject(id, RequestError::Invalid(error.to_string()));
         }
@@ -203,7 +198,7 @@ impl Cluster {
     ) {
         let voters = self.voter_changes.remove(&id);
         match result {
-            Ok(()) => match voters.filter(|_| super::voter_reservation::is_enabled(cx)) {
+            Ok(()) => match voters {
                 Some(voters) => self.trim_reservation(cx, requests, id, voters),
                 None => self.finish_change(cx, requests, id),
             },
@@ -315,7 +310,7 @@ impl Cluster {
     pub(super) fn finish_step(&mut self, cx: &Ctx<'_>, ticket: Ticket, error: Option<String>) {
         let Some(step) = self.members.in_flight.remove(&ticket) else { return };
         match error {
-            None if step == Step::Seed => return self.bootstrap.on_seeded(),
+            None if step == Step::Seed => return,
             // Pause after a success too, because Raft reports the new members a moment later.
             None => {}
             Some(error) => tracing::debug!(?step, error, "membership reconciliation failed"),

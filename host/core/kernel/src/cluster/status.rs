@@ -8,7 +8,7 @@ use quorate_types::member::MemberRequest;
 use quorate_types::view::{GroupView, MemberView, NodeView};
 use quorate_types::{GroupId, Incarnation, NodeId, Reply, Request};
 
-use super::Cluster;
+use super::{Cluster, feature_level};
 use crate::context::Ctx;
 use crate::frame::{OpResult, Response};
 use crate::io::MemberInfo;
@@ -113,7 +113,7 @@ impl Cluster {
             }
             nodes.sort_by_key(|view| view.node);
             if let Some(MemberRequest::Level(level)) = requests.member_request(id) {
-                return self.finish_raise(cx, requests, id, level.to, &nodes);
+                return feature_level::decide(cx, self, id, level.to, &nodes);
             }
             cx.reply(id, Reply::Cluster(nodes));
         }

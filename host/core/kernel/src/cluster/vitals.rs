@@ -1,49 +1,39 @@
 //! The exchange of wall clocks and disk health between each member and the voters.
-//!
-//! Older binaries log the frames as malformed. Below their feature level, a node therefore asks a
-//! voter for its status first, and probes it only if its binary is recent enough.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_ledger::FEATURE_LEVEL_CLOCK;
-use quorate_types::{GroupId, NodeId, Reply, Request, Time};
+use quorate_types::doctor::DiskSpace;
+use quorate_types::{GroupId, NodeId, Time};
 
 use super::Cluster;
 use crate::clock::ClockSample;
 use crate::context::{Ctx, NodeState};
-use crate::frame::{ControlFrame, OpResult, Response, VitalsFrame};
+use crate::frame::{ControlFrame, VitalsFrame};
 use crate::io::{DiskHealth, Now};
-use crate::message::{Message, Purpose, Target};
+use crate::message::Message;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Worker nodes are many, lead nothing and have no log.
 const WORKER_INTERVAL: Duration = Duration::from_secs(5);
-const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Support {
-    #[default]
-    Unknown,
-    /// The peer has not answered yet, or its binary is too old.
-    Asked,
-    Known,
-}
 
 /// The reports of a peer on its current connection.
 #[derive(Debug, Default)]
 struct Peer {
-    support: Support,
     clock: Option<ClockSample>,
     disk: DiskHealth,
+    space: Option<DiskSpace>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Vitals {
     peers: BTreeMap<NodeId, Peer>,
+    /// The latest sample of this node's disk, if the driver takes any.
+    own_space: Option<DiskSpace>,
     /// `None` while no other voter is connected.
     probe_at: Option<Time>,
-    /// Whether the samples or the voters have changed since the cluster's time was computed.
+    /// Whether the samples or the voters have changed since the last `combine_vitals`.
     has_changed: bool,
 }
 
@@ -57,28 +47,34 @@ impl Vitals {
         (self.probe_at, self.has_changed) = (Some(now), true);
     }
 
-    pub(super) fn on_status(&mut self, cx: &mut Ctx<'_>, node: NodeId, result: OpResult) {
-        let peer = self.peers.get_mut(&node).filter(|peer| peer.support == Support::Asked);
-        let Some(peer) = peer else { return };
-        let Ok(Response::Api(reply)) = result else { return peer.support = Support::Unknown };
-        if matches!(*reply, Reply::Node(view) if view.knows_level >= FEATURE_LEVEL_CLOCK) {
-            peer.support = Support::Known;
-            probe(cx, node);
-        }
+    pub(super) const fn set_own_space(&mut self, space: Option<DiskSpace>) {
+        self.own_space = space;
+        self.has_changed = true;
     }
-}
 
-fn probe(cx: &mut Ctx<'_>, voter: NodeId) {
-    let frame = VitalsFrame::Probe { sent: cx.now.mono, disk: cx.state.disk };
-    cx.send_control(voter, &ControlFrame::Vitals(frame));
+    /// The fullest disk of the majority that has the most space. Commits need no other voter, and a
+    /// leader whose own disk fills up hands over.
+    fn quorum_space(&self, voters: &[NodeId], state: &NodeState) -> Option<DiskSpace> {
+        let mut spaces = Vec::new();
+        for voter in voters {
+            if *voter == state.config.node {
+                spaces.push(self.own_space);
+            } else if state.connected.contains(voter) {
+                spaces.push(self.peers.get(voter).and_then(|peer| peer.space));
+            }
+        }
+
+        // A voter that has reported nothing counts as having space.
+        let reserves = |it: DiskSpace| it.free.saturating_mul(100) / it.log_reserve().max(1);
+        spaces.sort_by_key(|space| Reverse(space.map_or(u64::MAX, reserves)));
+        *spaces.get(voters.len() / 2)?
+    }
 }
 
 impl Cluster {
     pub(crate) fn tick_vitals(&mut self, cx: &mut Ctx<'_>) {
         let now = cx.now.mono;
-        if self.vitals.probe_at.take_if(|at| *at <= now).is_none()
-            || cx.view.system().supported_level() < FEATURE_LEVEL_CLOCK
-        {
+        if self.vitals.probe_at.take_if(|at| *at <= now).is_none() {
             return;
         }
         let is_voter = |node: &NodeId| {
@@ -87,15 +83,9 @@ impl Cluster {
         let voters: Vec<_> = cx.state.connected.iter().copied().filter(is_voter).collect();
         let interval = if cx.is_worker() { WORKER_INTERVAL } else { INTERVAL };
         self.vitals.probe_at = (!voters.is_empty()).then_some(now + interval);
+        let probe = ControlFrame::Vitals(VitalsFrame::Probe { sent: now, disk: cx.state.disk });
         for voter in voters {
-            let peer = self.vitals.peers.entry(voter).or_default();
-            if peer.support == Support::Known || cx.supports(FEATURE_LEVEL_CLOCK) {
-                probe(cx, voter);
-            } else if peer.support == Support::Unknown {
-                peer.support = Support::Asked;
-                let (purpose, target) = (Purpose::VitalsSupport(voter), Target::Node(voter));
-                cx.request(purpose, target, Request::NodeStatus, STATUS_TIMEOUT);
-            }
+            cx.send_control(voter, &probe);
         }
     }
 
@@ -103,19 +93,24 @@ impl Cluster {
         let peer = self.vitals.peers.entry(from).or_default();
         let disk = match frame {
             VitalsFrame::Probe { sent, disk } => {
-                let answer = VitalsFrame::Answer { sent, wall: cx.now.wall, disk: cx.state.disk };
+                let answer = VitalsFrame::Answer {
+                    sent,
+                    wall: cx.now.wall,
+                    disk: cx.state.disk,
+                    space: self.vitals.own_space,
+                };
                 cx.send_control(from, &ControlFrame::Vitals(answer));
                 disk
             }
             // An answer from the future belongs to a probe of this node's previous run.
             VitalsFrame::Answer { sent, .. } if sent > cx.now.mono => return,
-            VitalsFrame::Answer { sent, wall, disk } => {
+            VitalsFrame::Answer { sent, wall, disk, space } => {
+                peer.space = space;
                 peer.clock = Some(ClockSample::between(sent, cx.now.mono, wall));
                 self.vitals.has_changed = true;
                 disk
             }
         };
-        peer.support = Support::Known;
         if std::mem::replace(&mut peer.disk, disk) != disk {
             cx.post(Message::ReachabilityChanged);
         }
@@ -147,15 +142,18 @@ impl Cluster {
         let mut others = self.members.voters(GroupId::SYSTEM);
         others.retain(|voter| *voter != state.config.node);
         let is_full = |voter| self.vitals.peers.get(voter).is_some_and(|peer| peer.disk.full);
-        state.leads(GroupId::SYSTEM) && !others.is_empty() && others.iter().all(is_full)
+        state.is_elected(GroupId::SYSTEM) && !others.is_empty() && others.iter().all(is_full)
     }
 
-    /// Computes the cluster's time again if a sample or this node's wall clock has changed.
-    pub(crate) fn update_clock(&mut self, now: Now, state: &mut NodeState) {
+    /// Computes the cluster's time and disk space again if a sample or this node's wall clock has
+    /// changed.
+    pub(crate) fn combine_vitals(&mut self, now: Now, state: &mut NodeState) {
         if !std::mem::take(&mut self.vitals.has_changed) && !state.clock.is_outdated(now) {
             return;
         }
         let voters = self.members.voters(GroupId::SYSTEM);
+        state.disk_space = self.vitals.quorum_space(&voters, state);
+
         let own = ClockSample::between(now.mono, now.mono, now.wall);
         let sample = |voter: &NodeId| {
             if *voter == state.config.node {

@@ -6,7 +6,6 @@
 //! or the leader fails, extra nodes stay reserved until the next voter change. A group has one
 //! reservation, so its leader makes one change at a time.
 
-use quorate_ledger::{FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_RESERVATIONS};
 use quorate_types::member::{MemberRequest, NewVoters};
 use quorate_types::{Reply, Request};
 
@@ -17,10 +16,6 @@ use crate::io::GroupChange;
 use crate::message::{PendingId, Purpose, Target, ToRequests};
 use crate::request::Requests;
 
-pub(super) fn is_enabled(cx: &Ctx<'_>) -> bool {
-    cx.supports(FEATURE_LEVEL_RESERVATIONS)
-}
-
 impl Cluster {
     pub(super) fn reserve_and_change(
         &mut self,
@@ -30,16 +25,13 @@ impl Cluster {
         mut change: NewVoters,
     ) {
         self.voter_changes.insert(id, change.clone());
-        if !is_enabled(cx) {
-            return change_voters(cx, id, change);
-        }
         // An even number lacks a lost voter's successor, so it passes over no learner.
         let is_chosen = requests.member_request(id).is_some() && change.voters.len() % 2 == 1;
         change.voters.extend(self.members.voters(change.group));
-        // A voter that was removed from the list at feature level 1 cannot be reserved or removed.
+        // In old data, a voter can be missing from the list. It cannot be reserved or removed.
         change.voters.retain(|voter| cx.view.member_list().get(*voter).is_some());
         if let Some(timeout) = requests.time_left(cx, id) {
-            let request = if is_chosen && cx.supports(FEATURE_LEVEL_ACCESS) {
+            let request = if is_chosen {
                 Request::ReserveChosen(change)
             } else {
                 Request::Membership(MemberRequest::Reserve(change))

@@ -7,9 +7,6 @@ use quorate_types::span::SpanId;
 use quorate_types::view::CallSpec;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The feature level that adds `CallFrame::CompactStart` and `CallFrame::LastChunk`.
-pub(crate) const FEATURE_LEVEL_COMPACT_CALLS: u32 = 16;
-
 /// The body is last, so that the frame's buffer grows at most once.
 type Fields = (String, Vec<String>, String, u64, bool, TraceId, Option<SpanId>, Bytes);
 

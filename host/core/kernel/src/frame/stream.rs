@@ -1,4 +1,4 @@
-//! The frames of subscriptions. They need feature level 27.
+//! The frames of subscriptions.
 
 use quorate_types::RequestError;
 use quorate_types::service::Page;

@@ -1,4 +1,4 @@
-//! The frames of a broadcast or a direct call on the `Call` lane. All need feature level 14.
+//! The frames of a broadcast or a direct call on the `Call` lane.
 
 use bytes::Bytes;
 use quorate_types::{AgentId, Incarnation, NodeId, Token, TraceId};
@@ -36,10 +36,9 @@ pub(crate) struct Content {
     pub(crate) content_type: String,
     pub(crate) body: Bytes,
     pub(crate) trace: TraceId,
-    /// Absent below feature level 15.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) parent: Option<quorate_types::span::SpanId>,
-    /// The first sender, if the recipient's previous node passes the message on. Needs feature level 27.
+    /// The first sender, if the recipient's previous node passes the message on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) forwarded_for: Option<NodeId>,
 }
@@ -68,8 +67,7 @@ pub(crate) enum MemberOutcome {
     Failed(String),
     /// The message was accepted, but never started.
     Refused(Refusal),
-    /// The message has followed its recipient to this node, which reports the outcome. Needs
-    /// feature level 27.
+    /// The message has followed its recipient to this node, which reports the outcome.
     Moved(NodeId),
 }
 

@@ -116,8 +116,6 @@ pub struct KernelConfig {
     pub lease_ttl: Duration,
     /// Whether members are in different sites, with round trips of up to 300 ms.
     pub spans_sites: bool,
-    /// Whether a new cluster's first leader raises the feature level to what all members support.
-    pub raise_level_on_bootstrap: bool,
     /// Whether a node that leads at least two groups more than another voter transfers one.
     pub balance_leaders: bool,
     /// The membership changes that this node makes by itself.

@@ -3,17 +3,18 @@
 use std::time::Duration;
 
 use quorate_dispatch::{CallEffect, FailureEvent, ScopeId};
-use quorate_ledger::{ColdRead, FEATURE_LEVEL_BLOBS, FEATURE_LEVEL_ROUTING, ShardCommand};
+use quorate_ledger::{AttachmentChange, ColdRead, ShardCommand};
 use quorate_types::policy_slot::PolicyKind;
 use quorate_types::view::{CallSpec, NodeView};
 use quorate_types::{CallId, Digest, GroupId, Lane, NodeId, Reply, Request, RequestError};
 
 use super::Subsystems;
 use crate::agents::{CallAttempt, CallKey};
-use crate::context::{Ctx, needs_upgrade};
-use crate::frame::{self, CallFrame, CallUpdate, ControlFrame, FEATURE_LEVEL_COMPACT_CALLS};
+use crate::context::Ctx;
+use crate::frame::{self, CallFrame, CallUpdate, ControlFrame};
 use crate::io::{ApiRequestId, Effect, ProposalResult, Ticket};
 use crate::message::{Message, PolicySlot, ToAgents};
+use crate::request::not_raised;
 use crate::screen;
 use crate::swarms::Swarms;
 
@@ -153,6 +154,7 @@ pub(super) fn on_request(
     if !matches!(request, Request::Swarm(..)) {
         s.swarms.observe_request(cx, id, &request);
     }
+    s.agents.hosted.observe_request(cx, &request);
     let request = s.agents.complete_request(cx, request);
     match request.and_then(|request| screen::own_request(cx, request)) {
         Ok(Request::Swarm(request, consistency)) => {
@@ -168,15 +170,11 @@ pub(super) fn on_call(s: &mut Subsystems, cx: &mut Ctx<'_>, id: CallId, spec: Ca
     if let Err(error) = screen::check_own(cx, |it| it.permits_namespace(&spec.namespace)) {
         return cx.emit(Effect::CallEvent(id, Err(error)));
     }
-    if spec.http.is_some() && !cx.supports(FEATURE_LEVEL_ROUTING) {
-        let error = match s.ready(cx.state) {
-            Ok(()) => needs_upgrade("HTTP pass-through"),
-            // The node may not have applied the cluster's level yet.
-            Err(reason) => RequestError::Unavailable(reason),
-        };
-        return cx.emit(Effect::CallEvent(id, Err(error)));
+    if cx.view.system().needs_initial_raise() {
+        return cx.emit(Effect::CallEvent(id, Err(not_raised())));
     }
     s.routing.refresh(cx, &s.cluster);
+    s.routing.await_log(s.agents.has_applied_start(cx));
     s.routing.start(cx, id, spec);
 }
 
@@ -197,8 +195,15 @@ pub(super) fn on_proposed(
 /// Logs that digests in a group's values are blobs. No subsystem awaits the result, because the
 /// runtime reports the blobs again until it sees their record.
 pub(super) fn record_blobs(cx: &mut Ctx<'_>, group: GroupId, blobs: Vec<(Digest, u64)>) {
-    if cx.state.leads(group) && cx.supports(FEATURE_LEVEL_BLOBS) {
+    if cx.state.leads(group) {
         cx.propose(group, ShardCommand::RecordBlobs(blobs));
+    }
+}
+
+/// Like [`record_blobs`], for the attachments whose digests select the group.
+pub(super) fn change_attachments(cx: &mut Ctx<'_>, group: GroupId, change: AttachmentChange) {
+    if cx.state.leads(group) {
+        cx.propose(group, ShardCommand::ChangeAttachments(change));
     }
 }
 
@@ -327,7 +332,7 @@ pub(super) fn on_call_effect(s: &mut Subsystems, cx: &mut Ctx<'_>, effect: CallE
                 );
             }
             let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-            let start = if spec.http.is_none() && cx.supports(FEATURE_LEVEL_COMPACT_CALLS) {
+            let start = if spec.http.is_none() {
                 CallFrame::CompactStart(call, attempt, agent, incarnation, timeout_ms, spec)
             } else {
                 CallFrame::Start { call, attempt, agent, incarnation, timeout_ms, spec }
@@ -347,7 +352,7 @@ pub(super) fn on_session_read(
     if s.leader.awaits_session(ticket) {
         s.leader.on_session_read(cx.now.mono, ticket, result);
     } else if s.streams.awaits_session(ticket) {
-        s.streams.on_session_read(cx, ticket, result.map(ColdRead::into_views));
+        s.streams.on_session_read(cx, ticket, result);
     } else {
         s.requests.on_archive_read(cx, ticket, result.map(ColdRead::into_views));
     }

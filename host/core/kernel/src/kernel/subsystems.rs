@@ -35,12 +35,14 @@ impl Subsystems {
             "this node's disk does not complete its writes; check the device".to_owned()
         } else if let Err(reason) = self.cluster.check_leaders() {
             reason
+        } else if state.view.system().needs_initial_raise() {
+            self.cluster.initial_raise_status(state.view.system().feature_level())
         } else if self.agents.node_incarnation().is_none() {
             "this node's registration is not committed yet".to_owned()
         } else if !self.plugins.is_caught_up() {
             "this node is catching up: it has not loaded the active policy yet".to_owned()
-        } else if self.cluster.is_bootstrapping(state) {
-            "the cluster is bootstrapping and waits for its remaining members".to_owned()
+        } else if !state.view.member_list().is_seeded() {
+            "the new cluster's member list is not committed yet".to_owned()
         } else if self.cluster.awaits_clock_repair() {
             "the cluster's time is ahead of the clocks, and is being corrected".to_owned()
         } else {
@@ -53,6 +55,7 @@ impl Subsystems {
         // A drained node still takes calls, so waiting for the later ones might never end.
         let until =
             if cx.state.is_stopping { cx.now.mono } else { self.cluster.drained_since()? };
-        Some(self.agents.drain_progress(cx, self.routing.started_by(cx, until)))
+        let entered = self.routing.started_by(cx, until);
+        Some(self.agents.drain_progress(cx, entered, self.cluster.has_quorum(cx)))
     }
 }

@@ -11,12 +11,15 @@ mod compat;
 mod completion;
 mod deferral;
 mod deployments;
+mod disk_space;
 mod exchange;
 mod external;
+mod fail_closed;
 mod failure_slot;
 mod fake_source;
 mod handover;
 mod health;
+mod initial_raise;
 mod intake;
 mod isolation;
 mod keyed;
@@ -28,7 +31,6 @@ mod liveness;
 mod membership;
 mod passthrough;
 mod priority;
-mod pushed_work;
 mod queues;
 mod recovery;
 mod registration;
@@ -41,6 +43,7 @@ mod scopes;
 mod secrets;
 mod shards;
 mod stale_views;
+mod standing_polls;
 mod subscriptions;
 mod swarms;
 mod task_keys;
@@ -57,7 +60,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_dispatch::NativeSource;
 use quorate_ledger::{
-    Assignment, ClockOffset, Command, FEATURE_LEVEL_FAILURE_HANDLING, Ledger, NodeDown, Outcome,
+    Assignment, ClockOffset, Command, FEATURE_LEVEL_SUPPORTED, Ledger, NodeDown, Outcome,
     SystemCommand,
 };
 use quorate_membership::Membership;
@@ -73,12 +76,11 @@ use quorate_types::rollout::Plan;
 use quorate_types::routing::AgentProfile;
 use quorate_types::service::Consistency;
 use quorate_types::service::{TypedRequest, op};
-use quorate_types::task_info::LeasedTask;
-use quorate_types::view::{CallEvent, CallSpec, LeaseView};
+use quorate_types::view::{CallEvent, CallSpec, LeaseGrant, LeaseView};
 use quorate_types::{
     AgentId, AgentSpec, CallId, CapabilitySet, Digest, Faults, GroupId, Incarnation, Index, Lane,
     LoadSample, NetworkEvent, NodeId, Payload, PolicyEpoch, Reply, Request, RequestError,
-    ShardLayout, Submission, TaskDefinition, TaskId, TaskState, Term, Time, Timeouts, TraceId,
+    ShardLayout, Submission, TaskId, TaskSpec, TaskState, Term, Time, Timeouts, TraceId,
 };
 
 use self::fake_source::FakeSource;
@@ -147,22 +149,12 @@ impl Harness {
         Self::with_agents_of(&default)
     }
 
-    fn at_level(level: u32, agents: &[&str]) -> Self {
-        let mut env = Self::with_agents(agents);
-        env.apply(SystemCommand::RaiseFeatureLevel(level));
-        env
-    }
-
-    fn with_failure_handling(agents: &[&str]) -> Self {
-        Self::at_level(FEATURE_LEVEL_FAILURE_HANDLING, agents)
-    }
-
     /// Creates a single-node leader of this many shards, without agents.
-    fn with_shards(shards: u16, level: u32) -> Self {
+    fn with_shards(shards: u16) -> Self {
         let layout = ShardLayout::new(shards).expect("a number of shards");
         let mut env = Self::with_layout(layout, &[], &[NODE]);
         env.lead(true);
-        env.apply(SystemCommand::RaiseFeatureLevel(level));
+
         env
     }
 
@@ -179,6 +171,13 @@ impl Harness {
     }
 
     fn with_layout(layout: ShardLayout, agents: &[(&str, &str)], members: &[NodeId]) -> Self {
+        let mut env = Self::with_empty_log(layout, agents, members);
+        env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SUPPORTED));
+        env
+    }
+
+    /// Creates a kernel whose cluster has not agreed on a feature level yet.
+    fn with_empty_log(layout: ShardLayout, agents: &[(&str, &str)], members: &[NodeId]) -> Self {
         let info = |node: &NodeId| MemberInfo {
             name: format!("node-{}", node.0),
             peer: peer_of_key(&Digest(signer(*node).key().0)),
@@ -210,7 +209,6 @@ impl Harness {
             supervisors: Vec::new(),
             lease_ttl: LEASE_TTL,
             spans_sites: false,
-            raise_level_on_bootstrap: false,
             balance_leaders: true,
             autopilot: crate::Autopilot::default(),
             member: crate::MemberConfig::default(),
@@ -463,7 +461,7 @@ impl Harness {
         self.submit_spec(task(capability))
     }
 
-    fn submit_spec(&mut self, spec: TaskDefinition) -> TaskId {
+    fn submit_spec(&mut self, spec: TaskSpec) -> TaskId {
         let nonce = (1, 1, self.last_id);
         self.submit_all(vec![Submission::new(spec, nonce)])[0]
     }
@@ -518,7 +516,7 @@ impl Harness {
         grants.into_iter().map(|grant| grant.lease).collect()
     }
 
-    fn leases(&mut self, id: ApiRequestId) -> Vec<LeasedTask> {
+    fn leases(&mut self, id: ApiRequestId) -> Vec<LeaseGrant> {
         let reply = self.response(id).expect("answered").expect("not refused");
         let Reply::Leases(grants) = reply else { panic!("{reply:?}") };
         grants
@@ -567,6 +565,8 @@ fn assignment(task: TaskId, (agent, incarnation): Worker) -> Assignment {
         attester: None,
         version: None,
         pauses: false,
+        pauses_once_begun: false,
+        checks_replay: false,
     }
 }
 
@@ -575,8 +575,8 @@ fn node_down() -> SystemCommand {
     SystemCommand::NodeDown(NodeDown { node: NODE, incarnation: Incarnation(1), reason })
 }
 
-fn task(capability: &str) -> TaskDefinition {
-    TaskDefinition { capabilities: vec![capability.to_owned()], ..TaskDefinition::default() }
+fn task(capability: &str) -> TaskSpec {
+    TaskSpec { capabilities: vec![capability.to_owned()], ..TaskSpec::default() }
 }
 
 #[test]
@@ -615,7 +615,7 @@ fn placement_is_recorded_with_its_outcome() {
 #[test]
 fn work_stays_in_its_namespace() {
     let mut env = Harness::with_agents_of(&[("theirs", "echo")]);
-    let ours = env.submit_spec(TaskDefinition { namespace: "ours".to_owned(), ..task("echo") });
+    let ours = env.submit_spec(TaskSpec { namespace: "ours".to_owned(), ..task("echo") });
     env.advance(LEASE_TTL);
     assert_eq!(env.state(ours), TaskState::Queued, "the capable agent stays idle");
     assert!(env.work.is_empty());
@@ -628,7 +628,7 @@ fn work_stays_in_its_namespace() {
     env.advance(Duration::from_millis(600));
     assert!(matches!(&env.events[..], [Err(RequestError::Timeout(why))] if why.contains("`ours`")));
 
-    let theirs = env.submit_spec(TaskDefinition { namespace: "theirs".to_owned(), ..task("echo") });
+    let theirs = env.submit_spec(TaskSpec { namespace: "theirs".to_owned(), ..task("echo") });
     assert_eq!(env.state(theirs), TaskState::Leased, "a task of its namespace is assigned");
 }
 
@@ -653,7 +653,8 @@ fn silent_worker_loses_lease_and_late_result_is_rejected() {
     let first = env.leases(poll).remove(0);
     assert_eq!(first.lease.task, task);
     env.advance(LEASE_TTL + Duration::from_secs(1));
-    assert_eq!(env.state(task), TaskState::Queued, "requeued when its TTL had passed");
+    assert_eq!(env.state(task), TaskState::Retrying, "requeued when its TTL had passed");
+    env.advance(2 * SECOND);
 
     let poll = env.take(worker, 1_000);
     let second = env.leases(poll).remove(0);
@@ -680,9 +681,9 @@ fn heartbeats_renew_lease_without_log_entries() {
     assert_eq!(env.state(task), TaskState::Leased);
 }
 
-fn with_start_timeout(capability: &str, start_ms: u64) -> TaskDefinition {
+fn with_start_timeout(capability: &str, start_ms: u64) -> TaskSpec {
     let timeouts = Timeouts { start_ms: Some(start_ms), ..Timeouts::default() };
-    TaskDefinition { timeouts, ..task(capability) }
+    TaskSpec { timeouts, ..task(capability) }
 }
 
 #[test]
@@ -701,7 +702,7 @@ fn start_timeout_requeues_task_as_lost_attempt() {
         env.ask(Request::Heartbeat(worker.0, worker.1, None).into());
         env.advance(Duration::from_millis(120));
     }
-    assert_eq!(env.state(task), TaskState::Queued, "heartbeats do not count as a start");
+    assert_eq!(env.state(task), TaskState::Retrying, "heartbeats do not count as a start");
     let view = env.ledger().task(task).expect("a record");
     assert_eq!((view.attempts, view.failures), (1, 0), "the attempt is lost, and no failure");
     let why = env.explain(task).history;
@@ -741,7 +742,7 @@ fn lease_committed_after_disconnect_waits_for_next_poll() {
     env.release();
     assert_eq!(env.state(task), TaskState::Leased);
     let poll = env.take(worker, 1_000);
-    let [LeasedTask { lease, .. }] = &env.leases(poll)[..] else { panic!("one lease") };
+    let [LeaseGrant { lease, .. }] = &env.leases(poll)[..] else { panic!("one lease") };
     assert_eq!(lease.task, task);
 
     let poll = env.take(worker, 100);
@@ -766,7 +767,7 @@ fn snapshot_starts_new_leases_and_drops_ended_ones() {
 fn delayed_task_is_leased_when_due() {
     let mut env = Harness::with_agents(&["echo"]);
     let not_before = Some(env.now + Duration::from_millis(500));
-    let later = |capability| TaskDefinition { not_before, ..task(capability) };
+    let later = |capability| TaskSpec { not_before, ..task(capability) };
     let (able, unable) = (env.submit_spec(later("echo")), env.submit_spec(later("sing")));
     env.advance(Duration::from_millis(490));
     assert_eq!(env.state(able), TaskState::Queued);

@@ -1,4 +1,4 @@
-//! Moves a shard's completed tasks and idle sessions to disk: has packs of them stored, and then
+//! Moves a shard's finished tasks and idle sessions to disk: has packs of them stored, and then
 //! proposes each pack. Packs of sessions that are mostly unused are replaced in the same way.
 //!
 //! A leader that steps down in between leaves unreferenced blobs, which are collected.
@@ -7,10 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_ledger::{
-    FEATURE_LEVEL_ARCHIVE, FEATURE_LEVEL_PACK_FILTERS, FEATURE_LEVEL_SESSION_PACKS, Ledger,
-    ShardCommand,
-};
+use quorate_ledger::{Ledger, ShardCommand};
 use quorate_types::{GroupId, RequestError, Time};
 
 use super::Leader;
@@ -77,22 +74,15 @@ impl Archiver {
     fn poll(&mut self, cx: &mut Ctx<'_>, group: GroupId) -> Option<ShardCommand> {
         let ledger = cx.view.group(group)?;
         let ArchiveLimits { memory_bytes, session_bytes, .. } = cx.config.archive;
-        let (level, bytes, bytes_max) = match self.source {
-            PackSource::Tasks => (FEATURE_LEVEL_ARCHIVE, ledger.completed_memory(), memory_bytes),
-            PackSource::Sessions => {
-                (FEATURE_LEVEL_SESSION_PACKS, ledger.session_memory(), session_bytes)
-            }
-            PackSource::SparsePacks => {
-                (FEATURE_LEVEL_SESSION_PACKS, ledger.sparse_waste(), session_bytes)
-            }
+        let (bytes, bytes_max) = match self.source {
+            PackSource::Tasks => (ledger.completed_memory(), memory_bytes),
+            PackSource::Sessions => (ledger.session_memory(), session_bytes),
+            PackSource::SparsePacks => (ledger.sparse_waste(), session_bytes),
         };
-        if !cx.supports(level) {
-            return None;
-        }
 
         let command = match self.proposed {
             0 if let Some(command) = self.upkeep(cx, ledger) => Some(command),
-            0..PROPOSED_MAX => self.stored.pop_front().map(|command| supported(cx, command)),
+            0..PROPOSED_MAX => self.stored.pop_front(),
             _ => None,
         };
         self.proposed += usize::from(command.is_some());
@@ -124,16 +114,6 @@ impl Archiver {
     }
 }
 
-/// Drops a pack's filter while some member could not decode it.
-fn supported(cx: &Ctx<'_>, command: ShardCommand) -> ShardCommand {
-    if !cx.supports(FEATURE_LEVEL_PACK_FILTERS)
-        && let ShardCommand::ArchiveWithFilter(pack, tasks, _filter) = command
-    {
-        return ShardCommand::Archive(pack, tasks);
-    }
-    command
-}
-
 impl Leader {
     pub(crate) fn on_packs_stored(
         &mut self,
@@ -152,7 +132,7 @@ impl Leader {
             Err(error) => {
                 match archiver.source {
                     PackSource::Tasks => {
-                        tracing::warn!(%error, "cannot archive completed tasks; they stay in memory");
+                        tracing::warn!(%error, "cannot archive finished tasks; they stay in memory");
                     }
                     PackSource::Sessions => {
                         tracing::warn!(%error, "cannot move sessions to disk; they stay in memory");

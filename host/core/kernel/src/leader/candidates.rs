@@ -135,7 +135,7 @@ impl<'a> Candidates<'a> {
     }
 
     /// The version that tasks with these requirements stay with, if one of its workers takes work.
-    pub(super) fn held_tie<'w>(&self, cx: &Ctx<'_>, wanted: &'w Requirements) -> Option<&'w str> {
+    pub(super) fn held_tie<'w>(&self, cx: &Ctx<'w>, wanted: &'w Requirements) -> Option<&'w str> {
         cx.view.system().held_tie(wanted, |agent| self.offers.takes_work(agent))
     }
 

@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use quorate_ledger::{
-    Command, FEATURE_LEVEL_FAILURE_HANDLING, LostAttempt, NodeDown, Outcome, RetireAgent,
-    ShardCommand, SystemCommand,
+    Command, LostAttempt, NodeDown, Outcome, RetireAgent, ShardCommand, SystemCommand,
 };
 use quorate_types::agent::AGENT_RETENTION_MS;
+use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
 use quorate_types::kv::LeaseId;
 use quorate_types::recovery::Loss;
 use quorate_types::service::StreamId;
@@ -25,7 +25,7 @@ use crate::routing::Routing;
 
 /// The pause after a failed proposal. Without it, retries would spin while a log is reopening.
 const FAILURE_PAUSE: Duration = Duration::from_millis(20);
-/// Task leases expired by one entry, which keeps it far below `COMMAND_BYTES_MAX`.
+/// The leases that one step expires for each kind of timer.
 const EXPIRE_BATCH: usize = 1024;
 /// Lost attempts per entry. Each carries its own reason and plan.
 const LOSE_BATCH: usize = 256;
@@ -43,6 +43,7 @@ pub(super) enum Proposal {
     Resume,
     Delivered(GroupId),
     Limits,
+    Raise,
     RemoveAgents,
     KvExpire(Vec<LeaseId>),
 }
@@ -76,6 +77,7 @@ impl Leader {
             }
             led.adopt(cx, group, &mut self.placement);
             led.expire(cx, group, cluster, &mut self.placement);
+            led.announce_raise(cx, group);
             led.sweep(cx, group);
             led.set_limits(cx, group);
             if let Some(command) = led.scheduler.poll(cx, group) {
@@ -122,6 +124,7 @@ impl Leader {
             Proposal::Resume => led.resumer.on_result(),
             Proposal::Delivered(to) if result.is_err() => led.courier.on_removal_failed(to),
             Proposal::Sweep => led.sweeping = false,
+            Proposal::Raise => led.announcing -= 1,
             Proposal::Limits => led.setting_limits = false,
             Proposal::NodeDown(node) => {
                 // Raft may reject the first proposal of a new leader, which is often this one.
@@ -153,8 +156,7 @@ impl Leader {
         let ending = retry.map_or(Ending::Lost(Loss::Released), |_retry| Ending::Failed(abort));
         let led = self.groups.get_mut(&group);
         // A permanent error leaves nothing to decide, and is the task's fault, not the agent's.
-        let led =
-            led.filter(|_led| retry != Some(false) && cx.supports(FEATURE_LEVEL_FAILURE_HANDLING));
+        let led = led.filter(|_led| retry != Some(false));
         let plan = led.and_then(|led| led.plans.plan(cx, &mut self.placement, lease, ending));
         let command = match (retry, plan.map(|(plan, _wait)| plan)) {
             (Some(retry), Some(plan)) => {
@@ -202,7 +204,7 @@ impl LedGroup {
 
     /// Proposes to drop the records of agents that have been down or retired for a day.
     fn remove_absent_agents(&mut self, cx: &mut Ctx<'_>, group: GroupId) {
-        if cx.now.mono < self.remove_agents_at || !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
+        if cx.now.mono < self.remove_agents_at {
             return;
         }
         self.remove_agents_at = cx.now.mono + REPROPOSE_DELAY;
@@ -226,9 +228,7 @@ impl LedGroup {
             self.adoption_stale = false;
             return;
         };
-        if let ShardCommand::AdoptAgents { agents, .. } = &command
-            && cx.supports(FEATURE_LEVEL_FAILURE_HANDLING)
-        {
+        if let ShardCommand::AdoptAgents { agents, .. } = &command {
             // The adoption would end these leases too, but without the failure policy's plans.
             let mut lost = shard.fenced_by(agents);
             for attempt in &mut lost {
@@ -236,7 +236,7 @@ impl LedGroup {
                 let planned = self.plans.plan(cx, placement, lease, Ending::Lost(loss));
                 attempt.plan = planned.map(|(plan, _wait)| plan);
                 attempt.shared |= is_shared(cx, attempt.task);
-                attempt.spares_suspect = cx.supports(LostAttempt::FEATURE_LEVEL_SPARING);
+                attempt.spares_suspect = true;
             }
             self.lose(cx, group, &lost);
         }
@@ -266,14 +266,6 @@ impl LedGroup {
         let mut lost = Vec::new();
         for (timers, is_silence, reason) in timers {
             let leases = timers.rearm_expired(now, now + REPROPOSE_DELAY, EXPIRE_BATCH);
-            if leases.is_empty() {
-                continue;
-            }
-            if !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
-                let command = ShardCommand::Expire { leases, reason: reason.to_owned() };
-                self.proposals.insert(cx.propose(group, command), Proposal::Expire);
-                continue;
-            }
             for (task, token) in leases {
                 let loss = if is_silence { silence(cx, cluster, task) } else { Loss::Timeout };
                 let ending = if is_silence { Ending::Silent(loss) } else { Ending::Lost(loss) };
@@ -282,14 +274,13 @@ impl LedGroup {
                     planned => {
                         let (reason, plan) = (reason.to_owned(), planned.map(|(plan, _wait)| plan));
                         let shared = is_shared(cx, task);
-                        let spares_suspect = cx.supports(LostAttempt::FEATURE_LEVEL_SPARING);
                         lost.push(LostAttempt {
                             task,
                             token,
                             loss,
                             reason,
                             shared,
-                            spares_suspect,
+                            spares_suspect: true,
                             plan,
                         });
                     }
@@ -310,24 +301,36 @@ impl LedGroup {
         let logged = cx.view.group(group).map(|shard| shard.task_limits());
         if let Some(limits) = cx.config.task_limits.filter(|limits| Some(*limits) != logged)
             && !self.setting_limits
-            && cx.supports(quorate_ledger::FEATURE_LEVEL_TASK_LIMITS)
         {
             self.setting_limits = true;
             self.propose(cx, group, ShardCommand::SetLimits(limits), Proposal::Limits);
         }
     }
 
+    /// Tells the shard of the raise, which it does not see. This precedes any sweep after the raise.
+    fn announce_raise(&mut self, cx: &mut Ctx<'_>, group: GroupId) {
+        if self.announcing > 0 || !cx.supports(FEATURE_LEVEL_SAFE_RUNS) {
+            return;
+        }
+
+        let Some(shard) = cx.view.group(group) else { return };
+        let commands = [
+            (!shard.keeps_dead_letters()).then_some(ShardCommand::KeepDeadLetters),
+            (!shard.keeps_events()).then_some(ShardCommand::KeepEvents),
+        ];
+        for command in commands.into_iter().flatten() {
+            self.announcing += 1;
+            self.propose(cx, group, command, Proposal::Raise);
+        }
+    }
+
     /// Proposes an entry that only advances ledger time, when a ledger deadline has passed.
     fn sweep(&mut self, cx: &mut Ctx<'_>, group: GroupId) {
         let Some(ledger) = cx.view.group(group) else { return };
-        let (due, sweep) = if cx.supports(quorate_ledger::FEATURE_LEVEL_ARCHIVE) {
-            (ledger.next_due_by_namespace(), ShardCommand::SweepByNamespace)
-        } else {
-            (ledger.next_due(), ShardCommand::Sweep)
-        };
+        let due = ledger.next_due();
         if !self.sweeping && due.is_some_and(|time| time <= cx.ledger_time(group)) {
             self.sweeping = true;
-            self.propose(cx, group, sweep, Proposal::Sweep);
+            self.propose(cx, group, ShardCommand::Sweep, Proposal::Sweep);
         }
     }
 }
@@ -347,8 +350,7 @@ pub(super) fn register(
         return cx.reject(id, RequestError::Unavailable(reason));
     }
 
-    if cx.supports(FEATURE_LEVEL_FAILURE_HANDLING)
-        && let Some(before) = cx.view.system().agent_named(&spec.namespace, &spec.name)
+    if let Some(before) = cx.view.system().agent_named(&spec.namespace, &spec.name)
         && !before.spec.hosted
         && before.retired.is_none()
         && (cx.view.system().is_detached(before)

@@ -15,6 +15,7 @@ use quorate_dispatch::{
 use quorate_ledger::{AssignError, Assignment, Claims, Ledger, ReadyTask};
 use quorate_policy::{Outcome, Snapshot};
 use quorate_types::attestation::Attester;
+use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
 use quorate_types::member::key_of_peer;
 use quorate_types::replay::WorkKind;
 use quorate_types::routing::hash_key;
@@ -204,7 +205,7 @@ impl Placement {
         let tie = shard.run_versions(task.id).tie;
         let profile = cx.view.agent(agent).map(|agent| &agent.profile);
         let handler = profile.map(|profile| profile.handler(wanted.capabilities.names(), tie));
-        let (version, pauses) = handler.unwrap_or_default();
+        let handler = handler.unwrap_or_default();
         let assignment = Assignment {
             task: task.id,
             agent,
@@ -216,8 +217,10 @@ impl Placement {
             load: choice.reading,
             term_ms: lease_ttl_ms(shard, task.id, cx.config.lease_ttl),
             attester,
-            version: version.map(str::to_owned),
-            pauses,
+            version: handler.version.map(str::to_owned),
+            pauses: handler.always_pauses,
+            pauses_once_begun: cx.supports(FEATURE_LEVEL_SAFE_RUNS) && !handler.never_pauses,
+            checks_replay: handler.checks_replay,
         };
         trace_assignment(cx, &assignment);
         let slots = if task.alone { capacity } else { 1 };

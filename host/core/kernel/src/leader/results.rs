@@ -2,7 +2,6 @@
 
 use quorate_ledger::ShardCommand;
 use quorate_types::GroupId;
-use quorate_types::feature_level::FEATURE_LEVEL_BACK_PRESSURE;
 use quorate_types::worker::AttemptEnd;
 
 use super::Leader;
@@ -33,12 +32,7 @@ impl Leader {
         };
         let plans: Vec<_> = attempts.iter().map(&mut plan).collect();
         let attempts = attempts.into_iter().zip(plans).collect();
-        let command = if cx.supports(FEATURE_LEVEL_BACK_PRESSURE) {
-            ShardCommand::FinishOrDefer { namespace, attempts }
-        } else {
-            ShardCommand::Finish { namespace, attempts }
-        };
-        let ticket = cx.propose(group, command);
+        let ticket = cx.propose(group, ShardCommand::Finish { namespace, attempts });
         cx.post(ToRequests::Bind(ticket, id));
     }
 }

@@ -19,6 +19,8 @@ use crate::io::{Effect, Ticket};
 const BUSY_MAX: usize = 32;
 /// The pause of a session whose state could not be brought back.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// A lost pack fails each try of each of its sessions, so only one failure in this time is logged.
+const WARNING_INTERVAL: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Default)]
 pub(super) struct Thawer {
@@ -29,6 +31,7 @@ pub(super) struct Thawer {
     paused: BTreeSet<StreamId>,
     /// The end of each pause, in order.
     pauses: VecDeque<(Time, StreamId)>,
+    next_warning: Time,
 }
 
 impl Thawer {
@@ -101,7 +104,10 @@ impl Leader {
             Ok(Some(command)) => thawer.loaded.push_back((id, command)),
             Ok(None) => thawer.on_result(now, id, false),
             Err(error) => {
-                tracing::warn!(%error, "cannot bring a session or a journal back from disk");
+                if thawer.next_warning <= now {
+                    tracing::warn!(%error, "cannot bring a session or a journal back from disk");
+                    thawer.next_warning = now + WARNING_INTERVAL;
+                }
                 thawer.on_result(now, id, true);
             }
         }

@@ -7,10 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_ledger::{
-    Activate, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_ROLLOUTS, Offer, SLOT_BALANCER,
-    SLOT_FAILURE, SystemCommand, check_plan,
-};
+use quorate_ledger::{Activate, Offer, SLOT_BALANCER, SLOT_FAILURE, SystemCommand, check_plan};
 use quorate_types::limits::PREPARE_TIMEOUT;
 use quorate_types::plugin::{AGENT_SLOT_PREFIX, PluginOrigin};
 use quorate_types::policy_slot::{PolicyKind, PolicySlotName, is_scoped};
@@ -18,9 +15,9 @@ use quorate_types::view::PolicyView;
 use quorate_types::{Digest, NodeId, PolicyEpoch, Reply, Request, RequestError};
 
 use super::slot::world;
-use super::{Cause, Plugins, READY, dry_run, rollout, trust};
+use super::{Cause, Plugins, READY, dry_run, fail_closed, rollout, trust};
 use crate::agents::Agents;
-use crate::context::{Ctx, needs_upgrade};
+use crate::context::Ctx;
 use crate::frame::{OpResult, OperationError, Response};
 use crate::io::{PREPARED_CACHE_SIZE, PreparationError};
 use crate::message::{ApplySpec, PendingId, PolicySlot, Purpose, Target, ToRequests};
@@ -213,7 +210,8 @@ impl Plugins {
             }
             PreparationError::Absent(_) | PreparationError::NotReady(_) => {
                 "run `quorate plugin check` for details, or apply it with `--force`: a node that \
-                 cannot run it then uses the native fallback, or keeps the agent's current version"
+                 cannot run it then holds its requests, uses the native fallback, or keeps the \
+                 agent's current version"
             }
         };
         self.store_report(cx, agents, (id, node, error.to_string()));
@@ -244,7 +242,15 @@ impl Plugins {
         if !activation.waiting.is_empty() {
             return;
         }
-        let ApplySpec { slot, name, digest, plan, config, rules, .. } = &activation.spec;
+
+        let plan = match fail_closed::plan_for(cx, &activation.spec) {
+            Ok(plan) => plan,
+            Err(error) => {
+                self.activations.in_flight.remove(&id);
+                return cx.reject(id, error);
+            }
+        };
+        let ApplySpec { slot, name, digest, config, rules, .. } = &activation.spec;
         let activate = Activate {
             slot: slot.clone(),
             name: name.clone(),
@@ -253,13 +259,8 @@ impl Plugins {
             config: config.clone().into(),
             rules: *rules,
         };
-        let command = if cx.supports(FEATURE_LEVEL_ROLLOUTS) {
-            let origin = activation.origin.clone().map(Box::new);
-            SystemCommand::OfferPolicy(Offer { activate, plan: plan.clone(), origin })
-        } else {
-            SystemCommand::ActivatePolicy(activate)
-        };
-        cx.propose_for(id, command);
+        let origin = activation.origin.clone().map(Box::new);
+        cx.propose_for(id, SystemCommand::OfferPolicy(Offer { activate, plan, origin }));
     }
 
     /// Answers the activations that every shard has adopted.
@@ -295,14 +296,8 @@ fn validate(cx: &Ctx<'_>, spec: &ApplySpec) -> Result<(), RequestError> {
         ));
     }
     PolicySlotName::parse(slot).map_or(Ok(()), |parsed| parsed.check())?;
-    if slot == SLOT_FAILURE && !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
-        return Err(needs_upgrade("applying a failure policy"));
-    }
     if is_agent && !plan.stages.is_empty() {
         return invalid("agents do not support staged rollouts; apply the version without stages");
-    }
-    if !cx.supports(FEATURE_LEVEL_ROLLOUTS) && !plan.stages.is_empty() {
-        return Err(needs_upgrade("a staged rollout"));
     }
     check_plan(plan)?;
     rules.check(slot)?;

@@ -8,12 +8,13 @@
 use std::time::Duration;
 
 use quorate_dispatch::{CONTROL_PPM, PolicyRef, Scopes, SecondaryVersion, Versions};
-use quorate_ledger::{FEATURE_LEVEL_CAPABILITIES, Policy, SlotHistory};
+use quorate_ledger::{Policy, SlotHistory};
 use quorate_types::limits::PREPARE_TIMEOUT;
-use quorate_types::policy_slot::{PolicyKind, PolicySlotName};
+use quorate_types::policy_slot::{OnError, PolicyKind, PolicySlotName};
 use quorate_types::rollout::WHOLE_PPM;
 use quorate_types::{Digest, PolicyEpoch, Time};
 
+use super::fail_closed::lacks_rollback_target;
 use super::slot::default_policy;
 use super::{Cause, Plugins, SlotState, is_loaded};
 use crate::agents::Agents;
@@ -29,10 +30,30 @@ const CANDIDATE_BACKOFF_MAX: Duration = Duration::from_secs(320);
 /// The time from startup after which a node serves without a component that it cannot get.
 const STARTUP_WAIT: Duration = Duration::from_secs(45);
 
+/// The parts of a slot in the log that its versions are built from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Logged {
+    /// The active version, the rollout's and the previous one: the epoch, the error mode, and
+    /// whether it is withdrawn. The last two can change within an epoch.
+    versions: [Option<(PolicyEpoch, OnError, bool)>; 3],
+    stage: Option<u32>,
+}
+
+impl Logged {
+    fn new(active: Option<&Policy>, history: Option<&SlotHistory>) -> Self {
+        let rollout = history.and_then(|history| history.rollout.as_ref());
+        let previous = history.and_then(|history| history.before.as_ref());
+        let versions = [active, rollout.map(|rollout| &rollout.policy), previous];
+
+        let describe = |it: &Policy| (it.epoch, it.rules.on_error, it.is_withdrawn());
+        let versions = versions.map(|version| version.map(describe));
+        Self { versions, stage: rollout.map(|rollout| rollout.stage) }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Fetch {
-    /// The active epoch, and the rollout's epoch and stage, that the versions were built from.
-    synced: Option<(PolicyEpoch, Option<(PolicyEpoch, u32)>)>,
+    synced: Option<Logged>,
     /// While the active component is missing: the time of the next attempt, and the last backoff.
     active_retry: Option<(Time, Duration)>,
     active_error: Option<String>,
@@ -49,7 +70,7 @@ impl Fetch {
 
     /// Whether the slot had a rollout when it was last compared with the log.
     pub(super) const fn has_rollout(&self) -> bool {
-        matches!(self.synced, Some((_, Some(_))))
+        matches!(self.synced, Some(Logged { stage: Some(_), .. }))
     }
 
     pub(super) fn last_error(&self) -> Option<&str> {
@@ -101,17 +122,19 @@ impl Plugins {
     fn sync_slot(&mut self, cx: &mut Ctx<'_>, agents: &Agents, id: PolicySlot) -> bool {
         let Some(slot) = self.slots.get_mut(&id) else { return false };
         let active = cx.view.policy(&slot.name);
-        let stage = slot.rollout(cx).map(|rollout| (rollout.policy.epoch, rollout.stage));
-        let logged = (active.map_or(PolicyEpoch(0), |policy| policy.epoch), stage);
+        let logged = Logged::new(active, slot.history(cx));
         if slot.fetch.synced.replace(logged) == Some(logged) {
             return false;
         }
-        if stage.is_none() {
+        if logged.stage.is_none() {
             slot.fetch.candidate_backoff = Duration::ZERO;
         }
 
         let active =
             active.map_or_else(|| default_policy(id.kind), |it| reference(id.kind, &slot.name, it));
+        if active.is_withdrawn {
+            slot.fetch.active_retry = None;
+        }
         let mut missing = Vec::new();
         if active.epoch != slot.versions.active.epoch {
             let PolicyRef { name: policy, epoch, .. } = &active;
@@ -124,8 +147,8 @@ impl Plugins {
         }
 
         // A missing candidate gets no calls, because they would only measure its fallback.
-        let mut candidate =
-            slot.history(cx).and_then(|history| candidate(id.kind, &slot.name, history));
+        let history = slot.history(cx).filter(|history| !lacks_rollback_target(cx, history));
+        let mut candidate = history.and_then(|history| candidate(id.kind, &slot.name, history));
         if let Some(absent) = candidate.take_if(|one| !is_loaded(cx, &one.policy.digest)) {
             missing.push((Cause::Candidate(id), absent.policy.digest));
         }
@@ -165,7 +188,6 @@ impl Plugins {
         tracing::warn!(policy, %error, ?backoff, "cannot load the active policy; retrying");
         if let PreparationError::Denied(reason) = error
             && is_new
-            && cx.supports(FEATURE_LEVEL_CAPABILITIES)
         {
             cx.report_denial(&format!("policy {policy}"), reason);
         }
@@ -240,15 +262,16 @@ fn is_registered(cx: &Ctx<'_>, agents: &Agents) -> bool {
     agents.node_incarnation().is_some_and(|own| record.is_some_and(|node| node.incarnation >= own))
 }
 
-fn reference(kind: PolicyKind, slot: &str, policy: &Policy) -> PolicyRef {
+pub(super) fn reference(kind: PolicyKind, slot: &str, policy: &Policy) -> PolicyRef {
     let is_native = policy.digest == Digest::default();
     PolicyRef {
         slot: slot.to_owned(),
         name: if is_native { default_policy(kind).name } else { policy.name.clone() },
-        digest: policy.digest,
+        digest: if policy.is_withdrawn() { Digest::default() } else { policy.digest },
         epoch: policy.epoch,
         config: policy.config.to_vec(),
         on_error: policy.rules.on_error,
+        is_withdrawn: policy.is_withdrawn(),
     }
 }
 

@@ -7,17 +7,15 @@
 use std::time::Duration;
 
 use quorate_dispatch::{has_enough_calls, rollback_reason};
-use quorate_ledger::{
-    Advance, FEATURE_LEVEL_ROLLOUTS, Revert, Rollout, SlotHistory, SystemCommand,
-};
+use quorate_ledger::{Advance, Revert, Rollout, SlotHistory, SystemCommand};
 use quorate_types::policy_slot::PolicySlotName;
 use quorate_types::rollout::RolloutEvent;
 use quorate_types::service::RolloutAction;
 use quorate_types::{Digest, GroupId, NodeId, PolicyEpoch, Reply, RequestError, Time};
 
 use super::canary_stats::{CanaryStats, StatsByVersion};
-use super::{Cause, Plugins, SlotState, is_loaded};
-use crate::context::{Ctx, needs_upgrade};
+use super::{Cause, Plugins, SlotState, fail_closed, is_loaded};
+use crate::context::Ctx;
 use crate::frame::{OpResult, Response};
 use crate::message::{PendingId, PolicySlot, Purpose, Target};
 use crate::routing::Routing;
@@ -73,9 +71,6 @@ pub(super) fn control_rollout(
     epoch: PolicyEpoch,
     how: RolloutAction,
 ) {
-    if !cx.supports(FEATURE_LEVEL_ROLLOUTS) {
-        return cx.reject(id, needs_upgrade("a promotion or rollback"));
-    }
     let history = cx.view.system().slot_history(slot);
     let (rollout, other_canary) = match history.and_then(|history| history.rollout.as_ref()) {
         Some(rollout) if rollout.policy.epoch == epoch => (Some(rollout), None),
@@ -99,8 +94,11 @@ pub(super) fn control_rollout(
             command("rollback", slot)
         )),
         RolloutAction::RollBack if is_canary || is_active => {
+            let active = cx.view.policy(slot).filter(|_policy| is_active);
+            let refusal = active.and_then(|active| fail_closed::refuse_rollback(cx, active));
             let (slot, reason) = (slot.to_owned(), "by command".to_owned());
-            Ok(SystemCommand::RevertPolicy(Revert { slot, epoch, reason, automatic: false }))
+            let revert = Revert { slot, epoch, reason, automatic: false };
+            refusal.map_or(Ok(SystemCommand::RevertPolicy(revert)), Err)
         }
         RolloutAction::Promote | RolloutAction::Keep if is_active => {
             return cx.reply(id, Reply::Done);
@@ -244,9 +242,15 @@ impl Plugins {
     fn next_step(&self, cx: &Ctx<'_>, id: PolicySlot) -> Option<SystemCommand> {
         let state = self.slots.get(&id)?;
         let Evaluation { totals, members, .. } = &state.evaluation;
-        let SlotHistory { slot, before: previous, rollout, .. } = state.history(cx)?;
+        let history = state.history(cx)?;
+        let SlotHistory { slot, before: previous, rollout, .. } = history;
         let rollout = rollout.as_ref()?;
         let (slot, epoch) = (slot.clone(), rollout.policy.epoch);
+        if fail_closed::lacks_rollback_target(cx, history) {
+            let stage = rollout.stage + 1;
+            return Some(SystemCommand::AdvancePolicy(Advance { slot, epoch, stage }));
+        }
+
         // The old version is active during the canary stages, and is the candidate afterwards.
         let old_epoch = match rollout.current_stage() {
             Some(_stage) => cx.view.policy(&slot).map(|policy| policy.epoch),

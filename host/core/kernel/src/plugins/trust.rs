@@ -1,31 +1,17 @@
-//! Changes to the plugin registry, and auditing of denied components. A denial is committed to the
-//! audit log before the client hears of it.
+//! Auditing of denied components. A denial is committed to the audit log before the client hears
+//! of it.
 
-use quorate_ledger::{AuditNote, Command, FEATURE_LEVEL_REGISTRY, SystemCommand};
-use quorate_types::plugin::RegistryChange;
+use quorate_ledger::{AuditNote, SystemCommand};
 use quorate_types::text::clipped;
 use quorate_types::{Reply, RequestError};
 
-use crate::context::{Ctx, needs_upgrade};
+use crate::context::Ctx;
 use crate::message::{ApplySpec, PendingId, ToRequests};
 
 /// Audited names are cut to this many bytes, so an oversized name cannot keep a denial unlogged.
 const NAME_BYTES_MAX: usize = 128;
 
-pub(super) fn change_registry(cx: &mut Ctx<'_>, id: PendingId, change: RegistryChange) {
-    let command = Command::from(SystemCommand::ChangeRegistry(change));
-    if cx.supports(command.level()) {
-        cx.propose_for(id, command);
-    } else {
-        cx.reject(id, needs_upgrade("this change to the plugin registry"));
-    }
-}
-
 pub(super) fn deny_activation(cx: &mut Ctx<'_>, id: PendingId, spec: ApplySpec, reason: String) {
-    if !cx.supports(FEATURE_LEVEL_REGISTRY) {
-        // There is no audit log at this level.
-        return cx.reject(id, RequestError::Denied(reason));
-    }
     let [slot, name] = [spec.slot, spec.name].map(|text| clipped(text, NAME_BYTES_MAX));
     let note = AuditNote {
         operation: "apply policy".to_owned(),
@@ -42,7 +28,7 @@ pub(super) fn audit_denial(cx: &mut Ctx<'_>, id: PendingId, subject: String, rea
     let audit = cx.view.system().audit(usize::MAX);
     let latest = audit.iter().find(|entry| entry.subject == subject);
     let is_repeat = latest.is_some_and(|entry| entry.denied.as_ref() == Some(&reason));
-    if is_repeat || !cx.supports(FEATURE_LEVEL_REGISTRY) {
+    if is_repeat {
         return cx.reply(id, Reply::Done);
     }
     let note = AuditNote { operation: "host agent".to_owned(), subject, denied: Some(reason) };

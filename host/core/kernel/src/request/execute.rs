@@ -1,8 +1,6 @@
 //! Executes an operation on its target node. For a request, this interprets its plan.
 
-use quorate_ledger::{
-    ClusterCommand, Command, FEATURE_LEVEL_DRAINS, NodeUp, Outcome, SystemCommand,
-};
+use quorate_ledger::{ClusterCommand, Command, Ledger, NodeUp, Outcome, SystemCommand};
 use quorate_types::idempotency::Idempotency;
 use quorate_types::member::NodeRequest;
 use quorate_types::service::{Consistency, WorkflowRequest};
@@ -14,7 +12,7 @@ use super::plans::plan;
 use super::{Requests, blob_gc, kv, worker_nodes};
 use crate::context::Ctx;
 use crate::frame::{Operation, OperationError, Response, reject, reply};
-use crate::io::{Effect, GroupChange};
+use crate::io::Effect;
 use crate::message::{
     AttemptReport, Message, PendingId, Target, ToCluster, ToLeader, ToPlugins, ToWorkers,
 };
@@ -75,9 +73,7 @@ impl Requests {
                 let up = NodeUp { node: from, name, api, shards, boot };
                 self.propose(cx, id, group, SystemCommand::NodeUp(up));
             }
-            (Operation::Stopping(incarnation), Some(group @ GroupId::SYSTEM))
-                if cx.supports(FEATURE_LEVEL_DRAINS) =>
-            {
+            (Operation::Stopping(incarnation), Some(group @ GroupId::SYSTEM)) => {
                 let mark = ClusterCommand::Stopping(from, incarnation);
                 self.propose(cx, id, group, SystemCommand::Cluster(mark));
             }
@@ -119,10 +115,6 @@ impl Requests {
             (Operation::CallBody { call, attempt, offset }, _) => {
                 cx.post(Message::ReadCallBody(id, from, (call, attempt), offset));
             }
-            (Operation::Leave, _) => {
-                let leave = GroupChange::Leave(cx.config.node);
-                self.tickets.insert(cx.change_group(GroupId::SYSTEM, leave), id);
-            }
             (Operation::NodeUp { .. } | Operation::Barrier | Operation::Abort { .. }, None) => {
                 self.finish(cx, id, Err(OperationError::NotLeader(None)));
             }
@@ -163,10 +155,6 @@ impl Requests {
     ) {
         match (&request, group) {
             (Request::Keyed(..), None) => return self.start_keyed(cx, id),
-            // Below their feature level, these requests stay on the receiving node.
-            (Request::ClaimKey(_) | Request::RecordKey(..), None) => {
-                return self.finish(cx, id, reply(Reply::Recorded(None)));
-            }
             // The holder of the lease may have changed since the request was routed.
             (&Request::Progress(task), _) => return self.read_progress(cx, id, task),
             _ => {}
@@ -224,6 +212,9 @@ impl Requests {
                 Some(Request::Join(..) | Request::Nodes(NodeRequest::Join(..))),
                 Outcome::Rejected(RequestError::Busy { .. }),
             ) => {
+                return self.park(cx, id);
+            }
+            (_, Outcome::Rejected(error)) if Ledger::is_retry_outdated(error) => {
                 return self.park(cx, id);
             }
             _ => {}

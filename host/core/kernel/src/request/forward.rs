@@ -5,12 +5,12 @@
 //! that is too large for a frame travels in the form that it has in the log.
 
 use bytes::Bytes;
-use quorate_ledger::{FEATURE_LEVEL_FORWARDED_TEMPLATES, TaskBatch};
+use quorate_ledger::TaskBatch;
 use quorate_types::{Request, RequestError};
 
 use super::pending::Pending;
 use super::{too_large, too_large_for_the_log};
-use crate::context::{Ctx, needs_upgrade};
+use crate::context::Ctx;
 use crate::frame::{self, ControlFrame, FORWARDED_BYTES_MAX, Operation};
 use crate::message::PendingId;
 
@@ -31,7 +31,7 @@ pub(super) fn encode(
         let frame = frame::encode(&ControlFrame::Request { id, group, operation, timeout_ms });
         (frame.len() <= FORWARDED_BYTES_MAX).then_some(frame)
     };
-    if let Some(frame) = fitting(pending.forwarded(cx)) {
+    if let Some(frame) = fitting(pending.forwarded()) {
         return Ok(frame);
     }
 
@@ -40,11 +40,7 @@ pub(super) fn encode(
         return Err(too_large_for_the_log());
     };
     let batches = TaskBatch::group(submissions.clone());
-    let frame = fitting(Operation::SubmitBatches(batches)).ok_or_else(too_large_for_the_log)?;
-    if !cx.supports(FEATURE_LEVEL_FORWARDED_TEMPLATES) {
-        return Err(needs_upgrade("forwarding a submission of 4 MiB to the leader"));
-    }
-    Ok(frame)
+    fitting(Operation::SubmitBatches(batches)).ok_or_else(too_large_for_the_log)
 }
 
 /// Restores the request that a peer has received from its client.
@@ -61,7 +57,7 @@ pub(super) fn expand(operation: Operation) -> Result<Operation, RequestError> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{Submission, TaskDefinition};
+    use quorate_types::{Submission, TaskSpec};
 
     use super::*;
 
@@ -69,18 +65,15 @@ mod tests {
     fn expansion_restores_each_submission_up_to_a_limit() {
         let one = |nth: u64| {
             let queue = format!("queue-{}", nth / 2);
-            let spec = TaskDefinition {
-                queue,
-                idempotency_key: Some(nth.to_string()),
-                ..TaskDefinition::default()
-            };
+            let spec =
+                TaskSpec { queue, idempotency_key: Some(nth.to_string()), ..TaskSpec::default() };
             Submission { spec, nonce: (1, 2, nth), counts_lost: nth == 3, delay_ms: nth / 4 }
         };
         let submissions: Vec<_> = (0..6).map(one).collect();
         let sent = Operation::SubmitBatches(TaskBatch::group(submissions.clone()));
         assert_eq!(expand(sent), Ok(Request::Submit(submissions).into()));
 
-        let large = TaskDefinition { queue: "q".repeat(1 << 20), ..TaskDefinition::default() };
+        let large = TaskSpec { queue: "q".repeat(1 << 20), ..TaskSpec::default() };
         let pair = TaskBatch::group(vec![Submission::new(large, (1, 2, 3)); 2]).remove(0);
         let refused = expand(Operation::SubmitBatches(vec![pair; 32]));
         assert!(matches!(refused, Err(RequestError::TooLarge { .. })));

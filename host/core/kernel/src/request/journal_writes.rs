@@ -2,23 +2,32 @@
 //!
 //! Such a result waits in its agent's slot, which leaves no trace in the ledger. An agent that drains
 //! cannot wait, so its writes may exceed the limits.
+//!
+//! Journals shrink only when their tasks end. If every slot waited for their memory, none would. So
+//! one run of each shard is *exempt* from that limit, until it ends or waits.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_ledger::{Outcome, ShardCommand, large_values_refusal};
 use quorate_types::doctor::ReachedLimit;
-use quorate_types::feature_level::{
-    FEATURE_LEVEL_ANCESTORS, FEATURE_LEVEL_PAUSES, FEATURE_LEVEL_REPLAY,
-};
+use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
 use quorate_types::workflow::{EntryKind, JournalWrite};
 use quorate_types::{AgentId, Incarnation, RequestError, TaskId, Time};
 
 use super::sessions::check_sends;
-use crate::context::{Ctx, needs_upgrade};
+use crate::context::Ctx;
 
 /// Agents repeat a refused write well within this time.
 const REFUSAL_TTL: Duration = Duration::from_secs(15);
+/// An exempt run that writes nothing for this long gives way, since its step may never end.
+const EXEMPTION_TTL: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+struct Exemption {
+    task: TaskId,
+    until: Time,
+}
 
 #[derive(Debug)]
 struct Refusal {
@@ -31,6 +40,8 @@ struct Refusal {
 pub(crate) struct JournalWrites {
     paused_workers: BTreeSet<(AgentId, Incarnation)>,
     last_refusal: Option<Refusal>,
+    /// By shard.
+    exemptions: BTreeMap<u16, Exemption>,
 }
 
 impl JournalWrites {
@@ -43,29 +54,36 @@ impl JournalWrites {
     }
 
     pub(super) fn command(
-        &self,
+        &mut self,
         cx: &Ctx<'_>,
         write: JournalWrite,
     ) -> Result<ShardCommand, RequestError> {
-        // The node that admitted the write may know of a new level before this one does.
-        if !cx.supports(FEATURE_LEVEL_PAUSES) && write.level() == FEATURE_LEVEL_PAUSES {
-            return Err(needs_upgrade("a save or this note in a journal"));
-        }
-        if !cx.supports(FEATURE_LEVEL_REPLAY) {
-            if write.level() == FEATURE_LEVEL_REPLAY {
-                return Err(needs_upgrade("an event, a send or a note in a journal"));
-            }
-            return Ok(ShardCommand::WriteJournal(write));
+        check_sends(cx, &write)?;
+        Ok(if self.is_holder_leaving(cx, write.task) {
+            ShardCommand::WriteWhileLeaving(write)
+        } else if self.claim_exemption(cx, &write) {
+            ShardCommand::WriteBeyondLimit(write)
+        } else {
+            ShardCommand::WriteJournal(write)
+        })
+    }
+
+    /// Exempts the writer if memory is short, unless another running task is exempt.
+    fn claim_exemption(&mut self, cx: &Ctx<'_>, write: &JournalWrite) -> bool {
+        let task = write.task;
+        let is_short = cx.view.shard_of(task).is_some_and(|shard| shard.lacks_journal_memory());
+        if !is_short || !cx.supports(FEATURE_LEVEL_SAFE_RUNS) {
+            return false;
         }
 
-        check_sends(cx, &write)?;
-        Ok(if !cx.supports(FEATURE_LEVEL_ANCESTORS) {
-            ShardCommand::WriteWithNotes(write)
-        } else if self.is_holder_leaving(cx, write.task) {
-            ShardCommand::WriteWhileLeaving(write)
-        } else {
-            ShardCommand::WriteWithAncestors(write)
-        })
+        let now = cx.now.mono;
+        let is_taken = self.exemptions.get(&task.shard()).is_some_and(|other| {
+            other.task != task && now < other.until && cx.view.lease(other.task).is_some()
+        });
+        if !is_taken {
+            self.exemptions.insert(task.shard(), Exemption { task, until: now + EXEMPTION_TTL });
+        }
+        !is_taken
     }
 
     fn is_holder_leaving(&self, cx: &Ctx<'_>, task: TaskId) -> bool {

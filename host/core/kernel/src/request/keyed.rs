@@ -5,10 +5,9 @@
 //! the node fails in between, a repetition runs it again. A key is always claimed in its home
 //! group, so that its reuse for another request conflicts whichever shard that request belongs to.
 
-use quorate_ledger::FEATURE_LEVEL_IDEMPOTENCY;
-use quorate_types::idempotency::{ANSWER_BYTES_MAX, Idempotency};
+use quorate_types::idempotency::ANSWER_BYTES_MAX;
 use quorate_types::service::OpKind;
-use quorate_types::{GroupId, Reply, Request, RequestError, cbor};
+use quorate_types::{Reply, Request, RequestError, cbor};
 
 use super::{Requests, into_reply, route, secrets};
 use crate::context::Ctx;
@@ -17,8 +16,6 @@ use crate::message::{PendingId, Target};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Makes sure that this node knows the cluster's feature level.
-    CatchUp,
     Claim,
     /// Runs the request, whose result is final.
     Run,
@@ -36,11 +33,32 @@ impl Requests {
             let reason = "a fetch of secrets takes no idempotency key".to_owned();
             return self.finish(cx, id, reject(RequestError::Invalid(reason)));
         }
-        if cx.supports(FEATURE_LEVEL_IDEMPOTENCY) {
-            return self.on_keyed_step(cx, id, Step::CatchUp, reply(Reply::Done));
-        }
-        let (local, barrier) = (Target::Node(cx.config.node), vec![GroupId::SYSTEM]);
-        self.start_step(cx, (id, Step::CatchUp), local, Request::ReadBarrier(barrier));
+        self.run_next_step(cx, id, false);
+    }
+
+    /// Claims the key, or runs the request if the key `is_claimed` or needs no claim of its own.
+    fn run_next_step(&mut self, cx: &mut Ctx<'_>, id: PendingId, is_claimed: bool) {
+        let Some(pending) = self.pending.get(id) else { return };
+        let Some(Request::Keyed(key, inner)) = pending.operation.as_request() else {
+            unreachable!("request {id} has no key")
+        };
+        let key = *key;
+        let inner = Request::clone(inner);
+        let home = Target::Leader(key.home(cx.config.layout));
+        let target = match route::target_of(cx, &inner) {
+            Ok(target) => target,
+            Err(error) => return self.finish(cx, id, reject(error)),
+        };
+
+        let is_one_command = inner.spec().kind == OpKind::Command;
+        let (step, target, request) = if is_one_command && (is_claimed || target == home) {
+            (Step::Run, target, Request::Keyed(key, Box::new(inner)))
+        } else if is_claimed {
+            (Step::RunAndRecord, target, inner)
+        } else {
+            (Step::Claim, home, Request::ClaimKey(key))
+        };
+        self.start_step(cx, (id, step), target, request);
     }
 
     /// Starts the step after the one that has finished.
@@ -58,56 +76,34 @@ impl Requests {
             return self.on_hosted_progress(cx, id, result);
         }
         let Some(pending) = self.pending.get_mut(id) else { return };
-        let Some(Request::Keyed(key, inner)) = pending.operation.as_request() else {
+        let Some(Request::Keyed(key, _inner)) = pending.operation.as_request() else {
             unreachable!("request {id} has no key")
         };
-        let (key, inner) = (*key, Request::clone(inner));
+        let key = *key;
         let home = Target::Leader(key.home(cx.config.layout));
-        let (step, target, request) = match (finished, into_reply(result)) {
+        match (finished, into_reply(result)) {
             (Step::Claim | Step::Record, Ok(Reply::Recorded(Some(answer)))) => {
                 let first =
                     cbor::decode(&answer, ANSWER_BYTES_MAX).map_err(|error| unexpected(&error));
-                return self.finish(cx, id, first.map_or_else(reject, reply));
+                self.finish(cx, id, first.map_or_else(reject, reply));
             }
             // The request took effect, so its reply stands even if it could not be recorded.
             (Step::Record, _) => {
                 let answer = pending.unrecorded.take().map_or(Reply::Done, |answer| *answer);
-                return self.finish(cx, id, reply(answer));
+                self.finish(cx, id, reply(answer));
             }
-            (_, Err(error)) => return self.finish(cx, id, reject(error)),
+            (_, Err(error)) => self.finish(cx, id, reject(error)),
             (Step::Run | Step::RunAndRecord, Ok(answer)) => {
                 let encoded = cbor::encode(&answer);
                 if encoded.len() > ANSWER_BYTES_MAX {
                     return self.finish(cx, id, reply(answer));
                 }
                 pending.unrecorded = Some(Box::new(answer));
-                (Step::Record, home, Request::RecordKey(key, encoded.into()))
+                let record = Request::RecordKey(key, encoded.into());
+                self.start_step(cx, (id, Step::Record), home, record);
             }
             (Step::Progress, Ok(_)) => unreachable!("the answer has been passed on"),
-            (Step::CatchUp | Step::Claim, Ok(_)) => match route::target_of(cx, &inner) {
-                Ok(target) => next_step(cx, finished, (key, inner), (home, target)),
-                Err(error) => return self.finish(cx, id, reject(error)),
-            },
-        };
-        self.start_step(cx, (id, step), target, request);
-    }
-}
-
-fn next_step(
-    cx: &Ctx<'_>,
-    finished: Step,
-    (key, inner): (Idempotency, Request),
-    (home, target): (Target, Target),
-) -> (Step, Target, Request) {
-    let is_claimed = finished == Step::Claim;
-    if !cx.supports(FEATURE_LEVEL_IDEMPOTENCY) {
-        // Older binaries cannot record keys, and such a request worked without its key before.
-        (Step::Run, target, inner)
-    } else if inner.spec().kind == OpKind::Command && (is_claimed || target == home) {
-        (Step::Run, target, Request::Keyed(key, Box::new(inner)))
-    } else if is_claimed {
-        (Step::RunAndRecord, target, inner)
-    } else {
-        (Step::Claim, home, Request::ClaimKey(key))
+            (Step::Claim, Ok(_)) => self.run_next_step(cx, id, true),
+        }
     }
 }

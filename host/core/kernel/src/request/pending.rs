@@ -99,7 +99,7 @@ pub(super) struct Pending {
     pub(super) actor: Option<String>,
     /// Whether this is a worker node's stale read, which goes to the server that it follows.
     pub(super) follows_upstream: bool,
-    /// The tasks that a removal left out of its command, because their pack is lost.
+    /// The tasks that a removal or a retry left out of its command, because their pack is lost.
     pub(super) skipped_tasks: u64,
     /// The tasks that a submission left out of its command, each with its place in the request.
     pub(super) refused_tasks: Vec<(usize, RequestError)>,

@@ -1,12 +1,12 @@
 //! The plan of every request. A family with an enum of its own plans its requests in its own file.
 
 use quorate_ledger::{
-    ClusterCommand, ClusterMember, Command, FEATURE_LEVEL_CAPABILITIES, Ledger, Reservation,
-    RetireAgent, SetCapabilities, ShardCommand, SystemCommand, TaskRead,
+    ClusterCommand, ClusterMember, Command, Ledger, Reservation, RetireAgent, SetCapabilities,
+    ShardCommand, SystemCommand, TaskRead,
 };
 use quorate_types::access::Joiner;
 use quorate_types::deployment::DeploymentRequest;
-use quorate_types::member::NewVoters;
+use quorate_types::member::{MemberRequest, NewVoters};
 use quorate_types::policy_slot::{PolicyKind, SlotRequest};
 use quorate_types::service::{Consistency, OpKind};
 use quorate_types::{GroupId, Reply, Request, RequestError};
@@ -15,7 +15,7 @@ use super::plan::{Plan, Planned};
 use super::{
     access, agents, kv, queues, quotas, secrets, sessions, tasks, worker, worker_nodes, workflows,
 };
-use crate::context::{Ctx, needs_upgrade};
+use crate::context::Ctx;
 use crate::message::{
     ApplySpec, Message, PolicySlot, Target, ToAgents, ToCluster, ToLeader, ToPlugins,
 };
@@ -54,13 +54,17 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
             known(group)?;
             Plan::propose(group, Command::Erase(erasure))
         }
+        Request::ChangeBlobRights(group, change) => {
+            known(group)?;
+            Plan::propose(group, ShardCommand::ChangeBlobRights(change))
+        }
         Request::ReadBarrier(groups) => {
             groups.iter().try_for_each(|group| known(*group).map(drop))?;
             Plan::read(Consistency::Linearizable, groups, |_cx, _stale| Ok(Reply::Done))
         }
 
         // Tasks.
-        Request::Submit(batch) => tasks::submit(tasks::only_group(cx, &batch)?, batch),
+        Request::Submit(batch) => tasks::submit(tasks::only_group(cx, &batch), batch),
         Request::Task(task, consistency) => {
             Plan::read(consistency, [shard_of(task)?], move |cx, stale| {
                 tasks::read(cx, task, stale)
@@ -87,9 +91,7 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
         }
         Request::Fail(task, token, reason, retry) => tasks::fail(cx, task, token, reason, retry)?,
         Request::ReleaseTask(task, token, reason) => tasks::release(cx, task, token, reason)?,
-        Request::RetryTasks(selector) => {
-            Plan::propose(tasks::selected(cx, &selector)?, ShardCommand::RetryTasks(selector))
-        }
+        Request::RetryTasks(selector) => tasks::retry(cx, selector, None)?,
         Request::RemoveTasks(selector) => tasks::remove(cx, selector)?,
         Request::Workflow(request) => workflows::plan(cx, request)?,
         Request::Session(request) => sessions::plan(cx, request)?,
@@ -133,15 +135,9 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
             let retire = RetireAgent { agent, incarnation, reason };
             Plan::propose(SYSTEM, SystemCommand::RetireAgent(retire))
         }
-        // Nodes send this, so no admission has checked its level.
-        Request::SetCapabilities { agent, incarnation, capabilities } => {
-            Plan::propose_with(SYSTEM, move |cx| {
-                if !cx.supports(FEATURE_LEVEL_CAPABILITIES) {
-                    return Err(needs_upgrade("changing an agent's capabilities"));
-                }
-                let change = SetCapabilities { agent, incarnation, capabilities };
-                Ok(SystemCommand::SetCapabilities(change).into())
-            })
+        Request::SetCapabilities { agent, incarnation, capabilities, version } => {
+            let change = SetCapabilities { agent, incarnation, capabilities, version };
+            Plan::propose(SYSTEM, SystemCommand::SetCapabilities(change))
         }
         Request::SetLiveness(changes) => Plan::propose(SYSTEM, SystemCommand::SetLiveness(changes)),
         Request::Promote(promote, reason) => {
@@ -187,9 +183,6 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
             Plan::deliver(ToPlugins::ListPolicies).after(consistency, layout.groups())
         }
         Request::ApplyPolicy { slot, name, digest, force, allow_slow, plan, config, rules } => {
-            if !config.is_empty() && !cx.supports(FEATURE_LEVEL_CAPABILITIES) {
-                return Err(needs_upgrade("a policy configuration"));
-            }
             let spec = ApplySpec { slot, name, digest, force, allow_slow, plan, config, rules };
             Plan::deliver(|id| ToPlugins::Apply(id, Box::new(spec))).at(Target::SYSTEM)
         }
@@ -237,7 +230,14 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
         }
         Request::Membership(request) => {
             let group = request.group();
-            Plan::deliver(move |id| ToCluster::Change(id, group, request)).at(known(group)?)
+            // A leader that is still replaying its log would take the cluster for a new one.
+            let barrier = matches!(request, MemberRequest::Level(_)).then_some(SYSTEM);
+            let plan = Plan::deliver(move |id| ToCluster::Change(id, group, request));
+            let plan = plan.at(known(group)?);
+            match barrier {
+                Some(group) => plan.after(Consistency::Linearizable, [group]),
+                None => plan,
+            }
         }
         Request::GrowVoters(group) => {
             Plan::deliver(move |id| ToCluster::GrowVoters(id, group)).at(known(group)?)

@@ -74,7 +74,9 @@ impl Requests {
             return self.start(cx, origin, Target::SYSTEM, request.into(), timeout);
         }
         // With several shards, each poll needs a new offer, before which the leaders catch up.
-        let is_standing = poll.is_standing && layout == ShardLayout::ONE;
+        // A lower limit on leases holds for one delivery.
+        let is_limited = poll.max_leases.is_some_and(|max| max > 0);
+        let is_standing = poll.is_standing && layout == ShardLayout::ONE && !is_limited;
         let is_short = wait < ASSIGNMENT_WAIT && !is_standing;
         let may_put_off = is_short && wait >= CATCH_UP_DELAY && !cx.is_worker();
         let must_be_current =
@@ -104,7 +106,7 @@ impl Requests {
                     running: poll.running.clone(),
                     reported: poll.reported.clone(),
                     is_standing,
-                    is_pushed: poll.is_standing,
+                    feeds_stream: poll.is_standing,
                     catch_up: if step >= Some(Step::CatchUp) {
                         CatchUp::Done
                     } else if may_put_off {

@@ -3,27 +3,23 @@
 //! Every shard holds a part of each queue, so the receiving node sends a pause to all of them. A
 //! schedule is in one shard.
 
-use quorate_ledger::{FEATURE_LEVEL_QUEUES, Schedule, ScheduleCommand, ShardCommand};
+use quorate_ledger::{Schedule, ScheduleCommand, ShardCommand};
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::queue::{Listing, QueueInfoPage, QueueRequest};
 use quorate_types::schedule::{
-    ScheduleInfo, ScheduleInfoPage, ScheduleRequest, group_of_schedule, schedule_not_found,
+    SchedulePage, ScheduleRequest, ScheduleView, group_of_schedule, schedule_not_found,
 };
 use quorate_types::{Reply, Request, RequestError, cbor};
 
 use super::plan::{Plan, Planned};
 use crate::calendar::Calendar;
-use crate::context::{Ctx, needs_upgrade};
+use crate::context::Ctx;
 
 const PAGE_MAX: usize = 1000;
 /// A page of schedules ends once it has this encoded size, so that it fits a frame.
 const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
 
 pub(super) fn plan_queue(cx: &Ctx<'_>, request: QueueRequest) -> Planned {
-    // A worker node forwards its reads, which an older server could not decode.
-    if cx.is_worker() && !cx.supports(FEATURE_LEVEL_QUEUES) {
-        return Err(needs_upgrade("this query at a worker node"));
-    }
     let mut shards = cx.config.layout.shards();
     Ok(match request {
         QueueRequest::Tasks(query, consistency) => {
@@ -59,7 +55,7 @@ pub(super) fn plan_schedule(cx: &Ctx<'_>, request: ScheduleRequest) -> Plan {
         ScheduleRequest::Get(id, consistency) => {
             Plan::read(consistency, [group_of_schedule(layout, &id)], move |cx, stale| {
                 let schedule = cx.view.schedule(&id).ok_or_else(|| schedule_not_found(&id))?;
-                Ok(Reply::Schedules(ScheduleInfoPage {
+                Ok(Reply::Schedules(SchedulePage {
                     schedules: vec![view(schedule)],
                     cursor: None,
                     stale,
@@ -69,14 +65,14 @@ pub(super) fn plan_schedule(cx: &Ctx<'_>, request: ScheduleRequest) -> Plan {
         ScheduleRequest::Add(spec) => {
             let group = group_of_schedule(layout, &spec.id());
             Plan::propose_with(group, move |cx| {
-                Calendar::check(&spec, cx.civil_time(group), cx.view.system().feature_level())?;
+                Calendar::check(&spec, cx.civil_time(group))?;
                 Ok(ShardCommand::Schedule(ScheduleCommand::Add(spec)).into())
             })
         }
         ScheduleRequest::Replace(spec) => {
             let group = group_of_schedule(layout, &spec.id());
             Plan::propose_with(group, move |cx| {
-                Calendar::check(&spec, cx.civil_time(group), cx.view.system().feature_level())?;
+                Calendar::check(&spec, cx.civil_time(group))?;
                 Ok(ShardCommand::Schedule(ScheduleCommand::Replace(spec)).into())
             })
         }
@@ -103,7 +99,7 @@ fn list_queues(cx: &Ctx<'_>, listing: &Listing, stale: bool) -> Reply {
 }
 
 fn list_schedules(cx: &Ctx<'_>, listing: &Listing, stale: bool) -> Reply {
-    let mut page = ScheduleInfoPage { stale, ..ScheduleInfoPage::default() };
+    let mut page = SchedulePage { stale, ..SchedulePage::default() };
     let (limit, mut bytes) = (page_size(listing), 0);
     for schedule in cx.view.schedules(&listing.namespace, listing.cursor.as_deref(), limit + 1) {
         if page.schedules.len() == limit || bytes >= PAGE_BYTES_MAX {
@@ -117,7 +113,7 @@ fn list_schedules(cx: &Ctx<'_>, listing: &Listing, stale: bool) -> Reply {
 }
 
 /// A schedule's view, with its first firing even if the leader has not recorded that yet.
-fn view(schedule: &Schedule) -> ScheduleInfo {
+fn view(schedule: &Schedule) -> ScheduleView {
     let mut view = schedule.view();
     if schedule.due == Some(schedule.after) {
         let calendar = Calendar::of(&schedule.spec).ok();

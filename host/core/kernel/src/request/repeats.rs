@@ -1,8 +1,8 @@
 //! Answers a repeated report or signal for a task that has been archived since.
 //!
-//! Applying an entry never reads a pack, so the ledger refuses every such command. But a completed
-//! task no longer changes, so the answer depends only on its record. The leader loads the record,
-//! and replies with the outcome that the command has on its private copy of the state.
+//! Applying an entry never reads a pack, so the ledger refuses every such command. But none changes
+//! a finished task, so the answer depends only on its record. The leader loads the record, and
+//! replies with the outcome that the command has on its private copy of the state.
 
 use quorate_ledger::{Ledger, Outcome, ShardCommand, TaskRead};
 use quorate_types::service::WorkflowRequest;
@@ -112,6 +112,11 @@ fn report_of(operation: &Operation) -> Option<(TaskId, ShardCommand)> {
 fn reconsider(cx: &Ctx<'_>, group: GroupId, refused: Refused, outcome: &mut Outcome) {
     let Refused { task, command, position } = refused;
     let Some(shard) = cx.view.group(group) else { return };
+
+    // The task has been retried since, so the command could succeed here without being stored.
+    if shard.namespace_of_unfinished(task).is_some() {
+        return;
+    }
 
     // A read loads a bounded amount. The worker sends the rest of its batch again.
     let answer = if cx.view.is_unread(task) {

@@ -2,19 +2,14 @@
 
 use std::time::Duration;
 
-use quorate_ledger::{
-    FEATURE_LEVEL_CAPS, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY,
-    FEATURE_LEVEL_QUOTAS,
-};
-use quorate_types::member::NodeRequest;
-use quorate_types::service::WorkflowRequest;
+use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
 use quorate_types::worker::{WorkPoll, WorkerRequest};
 use quorate_types::{ErrorCode, GroupId, Request, RequestError};
 
 use super::pending::{Origin, Stage};
 use super::plan::Action;
 use super::plans::plan;
-use super::{PENDING_MAX, Requests, TIMEOUT_MAX, busy, kv, quotas, tasks};
+use super::{PENDING_MAX, Requests, TIMEOUT_MAX, busy, kv, tasks};
 use crate::context::{Ctx, needs_upgrade};
 use crate::io::{ApiRequestId, Effect};
 use crate::message::Target;
@@ -22,10 +17,6 @@ use crate::message::Target;
 /// Whether [`admit`] may have refused a request only because this node is behind: it may not know of
 /// a higher feature level, or of the new node that holds a worker's call.
 pub(super) fn may_be_stale(request: &Request, error: &RequestError) -> bool {
-    // A stale listing goes on without these fields, and must not wait for a quorum.
-    if matches!(request, Request::Workflow(WorkflowRequest::Fields(_))) {
-        return false;
-    }
     error.code() == ErrorCode::NeedsUpgrade
         || matches!((request, error), (Request::Worker(_), RequestError::NotFound(_)))
 }
@@ -60,50 +51,25 @@ impl Requests {
     }
 }
 
-/// Chooses the target of a client's request, and leaves out what older binaries cannot decode.
+/// Chooses the target of a client's request.
 pub(super) fn admit(cx: &Ctx<'_>, request: &mut Request) -> Result<Target, RequestError> {
     let local = Target::Node(cx.config.node);
-    if let Request::Keyed(key, _) | Request::ClaimKey(key) | Request::RecordKey(key, _) = request
-        && !cx.supports(FEATURE_LEVEL_CAPS)
-    {
-        key.owner = None;
-    }
     if let Request::Keyed(_key, inner) = request {
         return admit(cx, inner).map(|_target| local);
     }
     if let Request::As(_actor, inner) = request {
         return admit(cx, inner);
     }
-    if matches!(request, Request::Join(..) | Request::Nodes(NodeRequest::Join(..)))
-        && !cx.supports(request.spec().level)
-    {
-        // A cluster that has just been created raises its level in a moment, so the node may retry.
-        return Err(RequestError::Unavailable(needs_upgrade("joining").to_string()));
-    }
-    if matches!(request, Request::ClaimKey(_) | Request::RecordKey(..)) {
-        return if cx.supports(FEATURE_LEVEL_IDEMPOTENCY) {
-            target_of(cx, request)
-        } else {
-            Ok(local)
-        };
-    }
-    if !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
-        if let Request::Submit(batch) = request {
-            batch.iter_mut().for_each(|submission| submission.counts_lost = false);
-        } else if let Request::RegisterAgent(registration) = request
-            && registration.standby_for.is_none()
-        {
-            *request = Request::Register(registration.spec.clone());
-        }
-    }
-    if !cx.supports(FEATURE_LEVEL_QUOTAS) && quotas::is_used_by(request) {
-        return Err(needs_upgrade("a fairness key or an overlap rule"));
-    }
+
     let spec = request.spec();
-    if spec.level > 1 && !cx.supports(spec.level) {
-        return Err(needs_upgrade(spec.name));
+    if let Some(level) = spec.level.filter(|level| !cx.supports(*level)) {
+        return Err(needs_upgrade(spec.name, level));
     }
-    // A take is the poll of the first feature level. From here on, polls have one encoding.
+    // A plugin asks for this at any level, and is better paused without the field than not at all.
+    if let Request::Worker(WorkerRequest::PauseTask(pause)) = request {
+        pause.until_retry &= cx.supports(FEATURE_LEVEL_SAFE_RUNS);
+    }
+    // From here on, polls have one encoding.
     if let Request::Take { agent, incarnation, max, wait_ms, holding } = request {
         let poll = WorkPoll::new(*agent, *incarnation, *max, *wait_ms);
         *request =
@@ -117,7 +83,7 @@ pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, Reque
     let target = if let Request::Kv(requests) = request {
         kv::only_group(cx, requests)?.map(Target::Leader)
     } else if let Request::Submit(batch) = request {
-        tasks::only_group(cx, batch)?.map(Target::Leader)
+        tasks::only_group(cx, batch).map(Target::Leader)
     } else if let Request::Worker(WorkerRequest::Poll(_)) = request {
         None
     } else {

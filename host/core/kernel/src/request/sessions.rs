@@ -8,19 +8,20 @@ use quorate_signing::ticket;
 use quorate_types::error::check_size;
 use quorate_types::query::Consistency;
 use quorate_types::queue::Listing;
-use quorate_types::service::{Publication, SessionRequest, StateQuery, Topic};
+use quorate_types::service::{Publication, SessionRequest, StateQuery};
 use quorate_types::session::{SessionId, SessionPage};
 use quorate_types::task_event::{EventDrop, check_events};
 use quorate_types::ticket::{TICKET_TTL_MS_MAX, TicketClaims};
 use quorate_types::workflow::{EntryContent, JournalWrite, WRITE_BYTES_MAX};
 use quorate_types::{Reply, RequestError, TaskId, Token, cbor};
 
-use super::plan::{Answer, Plan, Planned};
-use super::streams;
+use super::Requests;
+use super::plan::{Action, Answer, Plan, Planned, Records};
 use super::tasks::{missing, shard_of};
 use super::worker::under_lease;
 use crate::context::{Ctx, lease_ended};
-use crate::message::ToStreams;
+use crate::frame::reject;
+use crate::message::{PendingId, ToStreams};
 
 const PAGE_MAX: u32 = 1000;
 /// The sessions that one page of a search examines in each shard, since it runs on the event loop.
@@ -53,9 +54,10 @@ pub(super) fn plan(cx: &Ctx<'_>, request: SessionRequest) -> Planned {
                 .with_session(values)
         }
         SessionRequest::TurnState(task, token, query, consistency) => {
-            Plan::read(consistency, [shard_of(cx, task)?], move |cx, _stale| {
-                turn_state(cx, task, token, &query)
-            })
+            let read = Plan::run(move |requests, cx, id| {
+                requests.read_turn_state(cx, id, task, token, query);
+            });
+            read.after(consistency, [shard_of(cx, task)?])
         }
         SessionRequest::Configure(id, settings) => {
             Plan::propose(id.group(layout), ShardCommand::ConfigureSession(id, settings))
@@ -70,7 +72,6 @@ pub(super) fn plan(cx: &Ctx<'_>, request: SessionRequest) -> Planned {
             let Publication { task, token, .. } = publication;
             under_lease(cx, task, token, |id| ToStreams::Publish(id, Box::new(publication)))?
         }
-        SessionRequest::Events(query) => streams::read_once(cx, Topic::Events(query))?,
         SessionRequest::Deliver(to, delivery) => {
             let mut groups = delivery.messages.iter().map(|it| layout.group_of_submission(&it.1));
             if delivery.messages.is_empty() || groups.any(|group| group != to) {
@@ -143,15 +144,35 @@ fn state(cx: &Ctx<'_>, id: &SessionId, query: &StateQuery) -> Answer {
     shard.session_state(id, query).map(Reply::SessionState)
 }
 
-fn turn_state(cx: &Ctx<'_>, task: TaskId, token: Token, query: &StateQuery) -> Answer {
+impl Requests {
+    /// Only a view that has the lease knows the session, and so the parts to load.
+    fn read_turn_state(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: PendingId,
+        task: TaskId,
+        token: Token,
+        query: StateQuery,
+    ) {
+        let session = match leased_session(cx, task, token) {
+            Ok(session) => session,
+            Err(error) => return self.finish(cx, id, reject(error)),
+        };
+
+        let values = Records::Session(SessionRead::State(session.clone(), query.clone()));
+        let read = Action::Read(Box::new(move |cx, _stale| state(cx, &session, &query)));
+        self.act_with_records(cx, id, values, read, false);
+    }
+}
+
+fn leased_session(cx: &Ctx<'_>, task: TaskId, token: Token) -> Result<SessionId, RequestError> {
     cx.view.namespace_of(task).ok_or_else(|| missing(cx, task))?;
     if cx.view.lease(task).is_none_or(|lease| lease.token != token) {
         return Err(lease_ended(task, token));
     }
 
     let id = cx.view.shard_of(task).and_then(|shard| shard.session_of(task));
-    let stateless = || RequestError::Invalid(format!("task {task} is no turn of a session"));
-    state(cx, id.ok_or_else(stateless)?, query)
+    id.cloned().ok_or_else(|| RequestError::Invalid(format!("task {task} is no turn of a session")))
 }
 
 /// A capability and a name may contain any separator, so the cursor has the length of the first.

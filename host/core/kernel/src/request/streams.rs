@@ -1,6 +1,5 @@
-//! The plans of requests that read a topic at its shard's leader.
+//! The plan of a request that subscribes to a topic at its shard's leader.
 
-use quorate_types::GroupId;
 use quorate_types::service::{Consistency, Topic};
 
 use super::plan::{Plan, Planned};
@@ -15,15 +14,7 @@ pub(super) fn subscribe(cx: &Ctx<'_>, number: u64, topic: Topic) -> Planned {
         let subscription = (requests.sender_of(cx, id), number);
         cx.post(ToStreams::Subscribe(id, subscription, group, Box::new(topic)));
     });
-    Ok(at_leader(plan, group, consistency))
-}
-
-pub(super) fn read_once(cx: &Ctx<'_>, topic: Topic) -> Planned {
-    let group = cx.group_of_topic(&topic)?;
-    let consistency = consistency_of(&topic);
-
-    let plan = Plan::deliver(move |id| ToStreams::ReadOnce(id, group, Box::new(topic)));
-    Ok(at_leader(plan, group, consistency))
+    Ok(plan.at(Target::Leader(group)).after(consistency, [group]))
 }
 
 const fn consistency_of(topic: &Topic) -> Consistency {
@@ -33,8 +24,4 @@ const fn consistency_of(topic: &Topic) -> Consistency {
         // A leader that is behind would find that the turn is not the current one.
         Topic::Signal { .. } | Topic::Queued { .. } => Consistency::Linearizable,
     }
-}
-
-fn at_leader(plan: Plan, group: GroupId, consistency: Consistency) -> Plan {
-    plan.at(Target::Leader(group)).after(consistency, [group])
 }

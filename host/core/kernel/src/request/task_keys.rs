@@ -16,7 +16,6 @@ mod waiting;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_ledger::ShardCommand;
-use quorate_types::feature_level::FEATURE_LEVEL_KEY_RESERVATIONS;
 use quorate_types::queue::ScopedName;
 use quorate_types::{GroupId, Index, Reply, RequestError, ShardLayout, Submission, Term};
 
@@ -118,7 +117,6 @@ impl TaskKeys {
     ) -> BTreeMap<GroupId, Keys> {
         self.remove_ended(cx);
         let is_arbiter = self.takeovers.is_complete(cx, shard);
-        let can_ask = cx.supports(FEATURE_LEVEL_KEY_RESERVATIONS);
 
         let mut claim =
             Claim { number, term: term_of(cx, shard), flushes: self.flushes, ..Claim::default() };
@@ -130,7 +128,7 @@ impl TaskKeys {
             let namespace = &spec.namespace;
 
             let home = cx.config.layout.group_of_key(&[namespace.as_bytes(), key.as_bytes()]);
-            if can_ask && !(home == shard && is_arbiter) {
+            if home != shard || !is_arbiter {
                 to_ask.entry(home).or_default().push((position, ScopedName::new(namespace, key)));
             } else if let Err(error) =
                 self.reserve(cx, (cx.config.node, number), shard, namespace, key)
@@ -245,7 +243,7 @@ impl Requests {
     /// Voids the claims that are not proposed yet, and answers once the proposed ones are decided.
     pub(super) fn flush_submissions(&mut self, cx: &mut Ctx<'_>, id: PendingId, shard: GroupId) {
         self.task_keys.flushes += 1;
-        self.propose(cx, id, shard, ShardCommand::Submit(Vec::new()));
+        self.propose(cx, id, shard, ShardCommand::submit(Vec::new()));
     }
 
     /// Releases the keys of a request that has ended, unless its proposal is still in flight.

@@ -1,18 +1,14 @@
 //! The plans of requests about tasks.
 
-use quorate_ledger::{
-    FEATURE_LEVEL_ARCHIVE, FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_GRAPH_KEYS,
-    FEATURE_LEVEL_TEMPLATES, Ledger, ShardCommand, TaskBatch, TaskRead,
-};
-use quorate_types::feature_level::FEATURE_LEVEL_BACK_PRESSURE;
+use quorate_ledger::{Ledger, ShardCommand, TaskBatch, TaskRead};
 use quorate_types::queue::TaskSearch;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::service::Consistency;
-use quorate_types::task_info::TaskInfoPage;
+use quorate_types::view::TaskPage;
 use quorate_types::{GroupId, Payload, Reply, RequestError, Submission, TaskId, Token};
 
 use super::plan::{Answer, Plan, Planned};
-use crate::context::{Ctx, needs_upgrade};
+use crate::context::Ctx;
 use crate::frame::{reject, reply};
 use crate::message::{AttemptReport, Target, ToLeader};
 
@@ -33,16 +29,20 @@ pub(super) fn selected(cx: &Ctx<'_>, selector: &TaskSelector) -> Result<GroupId,
     })
 }
 
-/// Validates submissions, and returns their group if they all have the same one.
-pub(super) fn only_group(
-    cx: &Ctx<'_>,
-    batch: &[Submission],
-) -> Result<Option<GroupId>, RequestError> {
-    if batch.iter().any(|one| one.spec.is_compared()) && !cx.supports(FEATURE_LEVEL_ATTESTATION) {
-        return Err(needs_upgrade("comparing results"));
-    }
+/// Returns the group of these submissions, if they all have the same one.
+pub(super) fn only_group(cx: &Ctx<'_>, batch: &[Submission]) -> Option<GroupId> {
     let mut groups = batch.iter().map(|one| cx.config.layout.group_of_submission(one));
-    Ok(groups.next().filter(|first| groups.all(|group| group == *first)))
+    groups.next().filter(|first| groups.all(|group| group == *first))
+}
+
+/// Refuses new work while the disks of a majority are nearly full.
+pub(super) fn check_disk(
+    cx: &Ctx<'_>,
+    group: GroupId,
+    submission: &Submission,
+) -> Result<(), RequestError> {
+    let known = cx.view.group(group).zip(cx.state.disk_space);
+    known.map_or(Ok(()), |(shard, disk)| shard.check_disk(submission, disk))
 }
 
 pub(super) fn submit(group: Option<GroupId>, batch: Vec<Submission>) -> Plan {
@@ -50,11 +50,14 @@ pub(super) fn submit(group: Option<GroupId>, batch: Vec<Submission>) -> Plan {
         return Plan::split(|requests, cx, id| requests.fan_out_tasks(cx, id, batch));
     };
     let plan = Plan::run(move |requests, cx, id| {
-        let Some(refused) = requests.reserve_keys(cx, id, group, &batch) else { return };
+        let Some(mut refused) = requests.reserve_keys(cx, id, group, &batch) else { return };
         let mut accepted = Vec::with_capacity(batch.len());
         for (index, submission) in batch.into_iter().enumerate() {
             let trace = submission.spec.trace;
             tracing::debug!(node = %cx.config.node, %group, %trace, "submission proposed");
+            if let Err(full) = check_disk(cx, group, &submission) {
+                refused.entry(index).or_insert(full);
+            }
             if !refused.contains_key(&index) {
                 accepted.push(submission);
             }
@@ -65,15 +68,7 @@ pub(super) fn submit(group: Option<GroupId>, batch: Vec<Submission>) -> Plan {
             return requests.finish(cx, id, reply(Reply::Submitted(errors.collect())));
         }
         requests.pending.update(id, |pending| pending.refused_tasks = Vec::from_iter(refused));
-        // The node that admitted a turn may know of the new level before this one does.
-        let has_turns = || accepted.iter().any(|one| one.spec.session.is_some());
-        let command = if cx.supports(FEATURE_LEVEL_GRAPH_KEYS) || has_turns() {
-            ShardCommand::SubmitTasks(TaskBatch::group(accepted))
-        } else if cx.supports(FEATURE_LEVEL_TEMPLATES) {
-            ShardCommand::SubmitBatches(TaskBatch::group(accepted))
-        } else {
-            ShardCommand::Submit(accepted)
-        };
+        let command = ShardCommand::SubmitTasks(TaskBatch::group(accepted));
         requests.propose(cx, id, group, command);
     });
     plan.at(Target::Leader(group))
@@ -88,7 +83,7 @@ pub(super) fn list(cx: &Ctx<'_>, search: TaskSearch, consistency: Consistency) -
     let records = TaskRead::Page(Box::new(search.clone()));
     let plan = Plan::read(consistency, cx.config.layout.shards(), move |cx, stale| {
         let (page, skipped) = cx.view.search(&search)?;
-        let page = TaskInfoPage { stale, ..page };
+        let page = TaskPage { stale, ..page };
         Ok(if skipped.is_empty() { Reply::Tasks(page) } else { Reply::PartialTasks(page, skipped) })
     });
     plan.with_records(records)
@@ -99,14 +94,30 @@ pub(super) fn list(cx: &Ctx<'_>, search: TaskSearch, consistency: Consistency) -
 pub(super) fn remove(cx: &Ctx<'_>, selector: TaskSelector) -> Planned {
     let group = selected(cx, &selector)?;
     let reads_specs = matches!(&selector, TaskSelector::Matching { labels, capabilities, .. } if !labels.is_empty() || !capabilities.is_empty());
-    if !reads_specs || !cx.supports(FEATURE_LEVEL_ARCHIVE) {
+    if !reads_specs {
         return Ok(Plan::propose(group, ShardCommand::RemoveTasks(selector)));
     }
     let records = TaskRead::Removal(Box::new(selector.clone()));
+    Ok(propose_from_records(group, records, move |shard| shard.listed_removal(&selector)))
+}
+
+/// Applying an entry never reads a pack, so the leader sends the archived records with the retry.
+pub(super) fn retry(cx: &Ctx<'_>, selector: TaskSelector, entry: Option<String>) -> Planned {
+    let group = selected(cx, &selector)?;
+    let records = TaskRead::Retry(Box::new(selector.clone()));
+    Ok(propose_from_records(group, records, move |shard| shard.retry_command(selector, entry)))
+}
+
+/// Proposes the command that `build` returns, with the number of tasks whose pack is lost.
+fn propose_from_records(
+    group: GroupId,
+    records: TaskRead,
+    build: impl FnOnce(&Ledger) -> Result<(ShardCommand, u64), RequestError> + Send + 'static,
+) -> Plan {
     let plan = Plan::run(move |requests, cx, id| {
         let shard =
             cx.view.group(group).ok_or_else(|| RequestError::NotFound(format!("shard {group}")));
-        match shard.and_then(|shard| shard.listed_removal(&selector)) {
+        match shard.and_then(|shard| build(shard)) {
             Ok((command, lost)) => {
                 requests.pending.update(id, |pending| pending.skipped_tasks = lost);
                 requests.propose(cx, id, group, command);
@@ -114,10 +125,7 @@ pub(super) fn remove(cx: &Ctx<'_>, selector: TaskSelector) -> Planned {
             Err(error) => requests.finish(cx, id, reject(error)),
         }
     });
-    Ok(plan
-        .at(Target::Leader(group))
-        .with_records(records)
-        .after(Consistency::Linearizable, [group]))
+    plan.at(Target::Leader(group)).with_records(records).after(Consistency::Linearizable, [group])
 }
 
 /// The error for a task that a read did not find.
@@ -154,12 +162,11 @@ pub(super) fn progress(cx: &Ctx<'_>, task: TaskId) -> Plan {
 
 pub(super) fn complete(cx: &Ctx<'_>, task: TaskId, token: Token, result: Payload) -> Planned {
     // Only a blob can exceed a cap.
-    let command =
-        if matches!(result, Payload::Blob { .. }) && cx.supports(FEATURE_LEVEL_BACK_PRESSURE) {
-            ShardCommand::CompleteOrDefer(task, token, result)
-        } else {
-            ShardCommand::Complete { task, token, result }
-        };
+    let command = if matches!(result, Payload::Blob { .. }) {
+        ShardCommand::CompleteOrDefer(task, token, result)
+    } else {
+        ShardCommand::Complete { task, token, result }
+    };
     Ok(Plan::propose(shard_of(cx, task)?, command))
 }
 

@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use quorate_ledger::ShardCommand;
 use quorate_types::query::Consistency;
-use quorate_types::service::Topic;
 use quorate_types::worker::{WorkerCallId, WorkerRequest};
 use quorate_types::{GroupId, RequestError, TaskId, Token};
 
 use super::plan::{Plan, Planned};
-use super::streams;
 use super::tasks::shard_of;
 use crate::context::Ctx;
 use crate::message::{
@@ -59,9 +57,6 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkerRequest) -> Planned {
         }
         WorkerRequest::TaskOutput(task, token, part) => {
             output(task, token, OutputRequest::Write(token, part))
-        }
-        WorkerRequest::ReadOutput(task, position) => {
-            streams::read_once(cx, Topic::Output(task, position))
         }
         WorkerRequest::ReadBody { call, offset } => report(call, CallReport::ReadBody { offset }),
         WorkerRequest::DeferTask(deferral) => {

@@ -2,14 +2,14 @@
 
 use quorate_ledger::{Ledger, SessionRead, ShardCommand, TaskRead};
 use quorate_types::error::check_size;
-use quorate_types::feature_level::{FEATURE_LEVEL_CLOCK_CORRECTION, FEATURE_LEVEL_PAUSES};
 use quorate_types::queue::TaskSearch;
+use quorate_types::recovery::TaskSelector;
 use quorate_types::service::{Consistency, LINKS_MAX, LinkQuery, WorkflowRequest};
 use quorate_types::workflow::{ENTRY_NAME_BYTES_MAX, GraphTask, WRITE_BYTES_MAX};
 use quorate_types::{GroupId, Reply, RequestError, TaskId, cbor};
 
 use super::plan::{Plan, Planned};
-use super::tasks::{list, missing, selected, shard_of};
+use super::tasks::{check_disk, list, missing, retry, selected, shard_of};
 use crate::context::Ctx;
 use crate::frame::reject;
 use crate::message::Target;
@@ -47,7 +47,7 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
         }
         WorkflowRequest::RetryFrom(task, entry) => {
             check_size("the step's name", entry.len(), ENTRY_NAME_BYTES_MAX)?;
-            Plan::propose(shard_of(cx, task)?, ShardCommand::RetryFrom(task, entry))
+            retry(cx, TaskSelector::Id(task), Some(entry))?
         }
         WorkflowRequest::Links(query, consistency) => links(cx, query, consistency)?,
         WorkflowRequest::RemoveSubtrees(tasks) => {
@@ -56,11 +56,10 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
         WorkflowRequest::SkipTime(namespace, ms) => skip_time(cx, namespace, ms)?,
         WorkflowRequest::Cancel { selector, grace_ms } => {
             let group = selected(cx, &selector)?;
-            if cx.supports(FEATURE_LEVEL_PAUSES) {
-                Plan::propose(group, ShardCommand::CancelWithOutcome(selector, grace_ms))
-            } else {
-                Plan::propose(group, ShardCommand::CancelTasks(selector, grace_ms))
-            }
+            Plan::propose(group, ShardCommand::CancelTasks(selector, grace_ms))
+        }
+        WorkflowRequest::CancelAndCompensate(selector) => {
+            Plan::propose(selected(cx, &selector)?, ShardCommand::CancelAndCompensate(selector))
         }
         WorkflowRequest::RetryPaused(selector) => {
             Plan::propose(selected(cx, &selector)?, ShardCommand::RetryPaused(selector))
@@ -138,9 +137,6 @@ fn skip_time(cx: &Ctx<'_>, namespace: String, ms: u64) -> Planned {
             let what = format!("the queue of `{namespace}`, whose tasks must end or wait first,");
             return Err(RequestError::Busy { what, retry_after_ms: SKIP_RETRY_MS });
         }
-        if cx.supports(FEATURE_LEVEL_PAUSES) {
-            return Ok(ShardCommand::SkipTimeWithTurns(namespace, ms).into());
-        }
         Ok(ShardCommand::SkipTime(namespace, ms).into())
     });
     Ok(plan.after(Consistency::Linearizable, [group]))
@@ -166,9 +162,13 @@ fn submit_graph(group: GroupId, tasks: Vec<GraphTask>) -> Plan {
             return requests.finish(cx, id, reject(error));
         }
 
+        if let Some(Err(full)) = first.map(|submission| check_disk(cx, group, submission)) {
+            return requests.finish(cx, id, reject(full));
+        }
+
         let mut submissions = tasks.iter().map(|task| &task.submission);
         let is_timed = submissions.any(|one| one.delay_ms > 0 || one.spec.not_before.is_some());
-        let command = if is_timed && cx.supports(FEATURE_LEVEL_CLOCK_CORRECTION) {
+        let command = if is_timed {
             ShardCommand::SubmitTimedGraph(tasks)
         } else {
             ShardCommand::SubmitGraph(tasks)

@@ -4,30 +4,26 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use quorate_ledger::{Ledger, SessionRead, Views};
+use quorate_ledger::{EventPart, Ledger, LoadedEvents};
 use quorate_types::service::{Page, SUBSCRIPTION_WINDOW_BYTES, StreamId, Topic};
 use quorate_types::window::Window;
 use quorate_types::{GroupId, NodeId, RequestError, TaskId, Time};
 
-use super::Live;
-use super::cold_pages::ColdPages;
+use super::cold_pages::{ColdPages, Source};
+use super::{Live, Next};
 use crate::context::Ctx;
 use crate::io::Ticket;
-use crate::message::PendingId;
 
 /// Four nodes' worth of API streams. Further readers are refused as busy.
 const SUBSCRIBERS_MAX: usize = 65_536;
 /// A quarter of the window, so that the next pages are on their way while the reader takes one.
 const PAGE_BYTES: usize = 32 << 10;
-/// A request gets a single page, which must fit a frame.
-const REPLY_BYTES: usize = 1 << 20;
 
+/// A reader's node, with the number that the subscription has there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Recipient {
-    /// A node, with the number that the subscription has there.
-    Subscription(NodeId, u64),
-    /// A request that waits for one page; see `older_nodes`.
-    Request(PendingId),
+pub(super) struct Recipient {
+    pub(super) node: NodeId,
+    pub(super) number: u64,
 }
 
 #[derive(Debug)]
@@ -38,58 +34,27 @@ struct Subscriber {
     window: Window<SUBSCRIPTION_WINDOW_BYTES>,
     /// Whether the subscriber is in the queue of those that may have a page.
     is_ready: bool,
-    disk: DiskRead,
-    /// Whether the stream has changed since the read from disk began.
-    is_outdated: bool,
-}
-
-/// A subscriber's read of events that are on disk.
-#[derive(Debug)]
-enum DiskRead {
-    None,
-    /// Has the place in the queue of reads.
-    Loading(u64),
-    /// An earlier state, with the part that had the next page then.
-    Loaded(Views),
+    /// The events on disk that the subscriber waits for.
+    awaited: Option<Source>,
+    /// The loaded events that the next page needs.
+    loaded: Vec<Arc<LoadedEvents>>,
 }
 
 impl Subscriber {
-    fn disk_read(&self) -> Option<SessionRead> {
-        let Topic::Events(query) = &self.topic else { return None };
-        Some(SessionRead::Events(query.clone()))
-    }
-
-    /// The views that have the next page in memory, if any do.
-    fn source<'a>(&'a self, cx: &Ctx<'a>) -> Option<&'a Views> {
-        let read = self.disk_read().filter(|read| cx.view.is_on_disk(read));
-        match (read, &self.disk) {
-            (None, _) => Some(cx.view),
-            (Some(read), DiskRead::Loaded(views)) if !views.is_on_disk(&read) => Some(views),
-            (Some(_), _) => None,
-        }
-    }
-
     fn next_page(
         &self,
         cx: &Ctx<'_>,
-        views: &Views,
         recipient: Recipient,
         live: &Live,
-    ) -> Result<Option<Page>, RequestError> {
-        let (bytes_max, is_opening) = match recipient {
-            Recipient::Subscription(node, _number) => {
-                self.check_restriction(cx, node)?;
-                (PAGE_BYTES, self.window.sent() == 0)
-            }
-            Recipient::Request(_id) => (REPLY_BYTES, false),
-        };
+    ) -> Result<Next, RequestError> {
+        self.check_restriction(cx, recipient.node)?;
 
-        let Some(page) = live.page(views, self.group, &self.topic, bytes_max)? else {
-            return Ok(None);
-        };
-        let is_empty = matches!(&page, Page::Events(events) if events.is_empty());
-        let is_wanted = !is_empty || is_opening || self.topic.ends_with(&page);
-        Ok(is_wanted.then_some(page))
+        let next = live.page(cx.view, self.group, &self.topic, PAGE_BYTES, &self.loaded)?;
+        let Next::Page(page) = &next else { return Ok(next) };
+        let is_empty = matches!(page, Page::Events(events) if events.is_empty());
+        let is_opening = self.window.sent() == 0;
+        let is_wanted = !is_empty || is_opening || self.topic.ends_with(page);
+        Ok(if is_wanted { next } else { Next::Nothing })
     }
 
     /// A node can lose a namespace while its subscriptions are open.
@@ -149,18 +114,18 @@ impl Subscribers {
             topic,
             window: Window::default(),
             is_ready: true,
-            disk: DiskRead::None,
-            is_outdated: false,
+            awaited: None,
+            loaded: Vec::new(),
         };
         self.table.insert(recipient, subscriber);
         self.ready.push_back(recipient);
         Ok(())
     }
 
-    pub(super) fn remove(&mut self, recipient: Recipient) -> Option<Topic> {
-        let Subscriber { topic, disk, .. } = self.table.remove(&recipient)?;
-        if let DiskRead::Loading(place) = disk {
-            self.cold.remove(place);
+    pub(super) fn remove(&mut self, recipient: Recipient) {
+        let Some(Subscriber { topic, awaited, .. }) = self.table.remove(&recipient) else { return };
+        if let Some(source) = awaited {
+            self.cold.remove(recipient, &source);
         }
         self.signals.remove(&recipient);
 
@@ -174,11 +139,10 @@ impl Subscribers {
         if self.table.is_empty() {
             self.seen.clear();
         }
-        Some(topic)
     }
 
     pub(super) fn at_node(&self, node: NodeId) -> Vec<Recipient> {
-        let all = Recipient::Subscription(node, 0)..=Recipient::Subscription(node, u64::MAX);
+        let all = Recipient { node, number: 0 }..=Recipient { node, number: u64::MAX };
         self.table.range(all).map(|(recipient, _subscriber)| *recipient).collect()
     }
 
@@ -204,9 +168,6 @@ impl Subscribers {
 
     pub(super) fn wake(&mut self, stream: &StreamId) {
         for recipient in self.by_stream.get(stream).into_iter().flatten() {
-            if let Some(subscriber) = self.table.get_mut(recipient) {
-                subscriber.is_outdated = true;
-            }
             mark_ready(&mut self.table, &mut self.ready, *recipient);
         }
     }
@@ -242,33 +203,26 @@ impl Subscribers {
             let recipient = self.ready.pop_front()?;
             let Some(subscriber) = self.table.get_mut(&recipient) else { continue };
             subscriber.is_ready = false;
-            let Some(views) = subscriber.source(cx) else {
-                subscriber.disk = DiskRead::Loading(self.cold.push(recipient));
-                subscriber.is_outdated = false;
-                continue;
-            };
 
-            let is_current = std::ptr::eq(views, cx.view);
-            let page = subscriber.next_page(cx, views, recipient, live).transpose();
-            if is_current || page.is_none() {
-                subscriber.disk = DiskRead::None;
-            }
-            let Some(page) = page else {
-                // The earlier state lacks the change that woke the subscriber during its read.
-                if !is_current && subscriber.is_outdated {
-                    mark_ready(&mut self.table, &mut self.ready, recipient);
+            let page = match subscriber.next_page(cx, recipient, live) {
+                Ok(Next::OnDisk(part)) => {
+                    self.load(cx.now.mono, recipient, part);
+                    continue;
                 }
-                continue;
+                Ok(Next::Nothing) => None,
+                Ok(Next::Page(page)) => Some(Ok(page)),
+                Err(error) => Some(Err(error)),
             };
+            subscriber.loaded.clear();
+            let Some(page) = page else { continue };
 
-            let is_subscription = matches!(recipient, Recipient::Subscription(..));
             match &page {
-                Ok(page) if is_subscription && !subscriber.topic.ends_with(page) => {
+                Ok(page) if !subscriber.topic.ends_with(page) => {
                     subscriber.topic.advance(page);
                     subscriber.window.on_sent(page.size());
                     mark_ready(&mut self.table, &mut self.ready, recipient);
                 }
-                Ok(_) | Err(_) => _ = self.remove(recipient),
+                Ok(_) | Err(_) => self.remove(recipient),
             }
             return Some((recipient, page));
         }
@@ -277,42 +231,46 @@ impl Subscribers {
 
 /// Reads from disk.
 impl Subscribers {
-    pub(super) fn start_loads(&mut self, cx: &mut Ctx<'_>) {
-        while let Some(holder) = self.cold.pop_expired(cx.now.mono) {
-            if let Some(subscriber) = self.table.get_mut(&holder)
-                && matches!(subscriber.disk, DiskRead::Loaded(_))
-            {
-                subscriber.disk = DiskRead::None;
-            }
+    /// Gives a subscriber the part that its next page needs, or has it wait for that.
+    fn load(&mut self, now: Time, recipient: Recipient, part: EventPart) {
+        let Some(subscriber) = self.table.get_mut(&recipient) else { return };
+        if let Some(events) = self.cold.get(now, &part) {
+            subscriber.loaded.push(events);
+            subscriber.is_ready = true;
+            self.ready.push_front(recipient);
+        } else {
+            subscriber.awaited = Some(part.source());
+            self.cold.add(recipient, part);
         }
-        self.cold.start(cx, |recipient| self.table.get(&recipient)?.disk_read());
+    }
+
+    pub(super) fn start_loads(&mut self, cx: &mut Ctx<'_>) {
+        self.cold.poll(cx);
     }
 
     pub(super) fn awaits(&self, ticket: Ticket) -> bool {
         self.cold.awaits(ticket)
     }
 
-    pub(super) fn is_loading(&self, recipient: Recipient) -> bool {
-        self.table.get(&recipient).is_some_and(|it| matches!(it.disk, DiskRead::Loading(_)))
-    }
-
-    /// Returns the subscriber that a failed read has removed.
+    /// Ends a read, which has failed unless it has events. Returns the subscribers that the caller
+    /// must then end.
     pub(super) fn on_loaded(
         &mut self,
         now: Time,
         ticket: Ticket,
-        result: Result<Views, RequestError>,
-    ) -> Option<(Recipient, RequestError)> {
-        let recipient =
-            self.cold.finish(now, ticket).filter(|recipient| self.is_loading(*recipient))?;
-        match result {
-            Ok(views) => {
-                self.table.get_mut(&recipient)?.disk = DiskRead::Loaded(views);
-                mark_ready(&mut self.table, &mut self.ready, recipient);
-                None
+        events: Option<&Arc<LoadedEvents>>,
+    ) -> BTreeSet<Recipient> {
+        let readers = self.cold.finish(now, ticket, events);
+        let Some(events) = events else { return readers };
+
+        for recipient in readers {
+            if let Some(subscriber) = self.table.get_mut(&recipient) {
+                subscriber.awaited = None;
+                subscriber.loaded.push(Arc::clone(events));
             }
-            Err(error) => self.remove(recipient).map(|_topic| (recipient, error)),
+            mark_ready(&mut self.table, &mut self.ready, recipient);
         }
+        BTreeSet::new()
     }
 }
 
@@ -324,7 +282,7 @@ fn mark_ready(
 ) {
     if let Some(subscriber) = table.get_mut(&recipient)
         && !subscriber.is_ready
-        && !matches!(subscriber.disk, DiskRead::Loading(_))
+        && subscriber.awaited.is_none()
         && !subscriber.window.is_full()
     {
         subscriber.is_ready = true;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_ledger::Agent;
 use quorate_types::deadlines::Deadlines;
+use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
 use quorate_types::swarm::{AgentAnswer, Envelope, Gather, Recipients, SwarmReply};
 use quorate_types::{AgentId, Incarnation, NodeId, RequestError, Time, Token};
 
@@ -340,9 +341,12 @@ fn obstacle(cx: &Ctx<'_>, agent: &Agent, envelope: &Envelope) -> Option<String> 
         "it is a standby".to_owned()
     } else if !cx.view.system().takes_messages(agent) {
         "it takes no calls; register it with `\"calls\": true`".to_owned()
+    } else if let Some(named) = &envelope.capability {
+        (!capabilities.contains(named)).then(|| format!("it lacks the capability `{named}`"))?
+    } else if capabilities.len() > 1 && cx.supports(FEATURE_LEVEL_SAFE_RUNS) {
+        format!("the message names no capability; name one of: {}", capabilities.join(", "))
     } else {
-        let lacking = envelope.capability.as_ref().filter(|name| !capabilities.contains(name))?;
-        format!("it lacks the capability `{lacking}`")
+        return None;
     })
 }
 

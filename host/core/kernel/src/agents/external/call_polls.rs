@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_types::deadlines::Deadlines;
-use quorate_types::worker::PolledWork;
+use quorate_types::worker::Work;
 use quorate_types::{AgentId, NodeId, Reply, Time};
 
 use crate::context::Ctx;
@@ -69,6 +69,7 @@ impl CallPolls {
             max: poll.max_calls,
             running: poll.running.clone(),
             confirm: poll.until < poll.extended_until,
+            feeds_stream: poll.feeds_stream,
         };
         self.table.insert(poll.id, (record.spec.node, pull));
         let yields = self.was_served(poll.agent) && has_task();
@@ -129,13 +130,15 @@ impl CallPolls {
         cx: &mut Ctx<'_>,
         from: NodeId,
         id: PendingId,
-        mut work: PolledWork,
+        mut work: Work,
     ) -> bool {
-        let calls = &work.calls;
-        let open = self.table.get_mut(&id).filter(|(home, _)| *home == from || calls.is_empty());
+        let has_calls = !work.calls.is_empty() || !work.broadcasts.is_empty();
+        let open = self.table.get_mut(&id).filter(|(home, _)| *home == from || !has_calls);
         let Some((home, pull)) = open else {
-            if !calls.is_empty() {
-                RelayFrame::Return(calls.iter().map(|call| call.id).collect()).send(cx, from);
+            if has_calls {
+                // The calls go back to the front of their queues, so their order matters.
+                assert!(work.decode_broadcasts().is_ok(), "this node has encoded the broadcasts");
+                RelayFrame::Return(work.calls.iter().map(|call| call.id).collect()).send(cx, from);
             }
             return false;
         };
@@ -145,7 +148,7 @@ impl CallPolls {
         } else {
             work.cancelled.retain(|call| call.node == from && pull.running.contains(call));
         }
-        if calls.is_empty() && work.cancelled.is_empty() {
+        if !has_calls && work.cancelled.is_empty() {
             return false;
         }
 
@@ -155,7 +158,8 @@ impl CallPolls {
         withdraw(cx, asked.filter(|node| *node != from), pull);
         self.table.remove(&id);
 
-        let taken: Vec<_> = calls.iter().filter(|call| !call.reply).map(|call| call.id).collect();
+        let one_way = work.calls.iter().filter(|call| !call.reply).map(|call| call.id);
+        let taken: Vec<_> = one_way.chain(work.broadcasts.iter().map(|one| one.id)).collect();
         cx.reply(id, Reply::Work(work));
         if !taken.is_empty() {
             RelayFrame::Taken(taken).send(cx, from);

@@ -253,8 +253,12 @@ impl WorkerCalls {
     /// Discards the load of a worker's previous registration, which had the same id.
     pub(super) fn on_replaced(&mut self, cx: &mut Ctx<'_>, record: &Agent) {
         cx.post(ToCluster::Retract(record.id));
+        self.take_over_load(cx, record);
+    }
 
-        // The previous home may be down, and its last sample would pass for the worker's own.
+    /// Publishes a first sample at a worker's new home. The previous home may be down, and its last
+    /// sample would pass for the worker's own.
+    pub(super) fn take_over_load(&mut self, cx: &mut Ctx<'_>, record: &Agent) {
         if record.spec.node == cx.config.node && record.takes_calls() {
             let idle = LoadSample { success_ppm: 1_000_000, ..LoadSample::default() };
             self.inbox(cx.now.mono, (record.id, record.incarnation)).published = Some(idle);

@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_ledger::{Agent, AgentMove, FEATURE_LEVEL_FAILURE_HANDLING, SystemCommand, Tag};
+use quorate_ledger::{Agent, AgentMove, SystemCommand, Tag};
 use quorate_policy::failure::guard::Verdict;
 use quorate_policy::failure::{HeartbeatStats, Peer};
 use quorate_types::agent::{AgentDetail, AgentStatus, LivenessChange};
@@ -209,14 +209,13 @@ impl Liveness {
 
         self.check_at = now + CHECK_INTERVAL;
         self.contacts.retain(|agent, _contact| cx.view.agent(*agent).is_some_and(is_worker));
-        if cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
-            self.report(cx, &paused);
-            let changes = self.assess(cx);
-            if leads && !changes.is_empty() {
+        self.report(cx, &paused);
+
+        let changes = self.assess(cx);
+        if leads {
+            if !changes.is_empty() {
                 cx.report(Request::SetLiveness(changes));
             }
-        }
-        if leads {
             self.move_workers(cx);
         }
         self.leaving.clear();

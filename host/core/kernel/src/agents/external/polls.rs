@@ -11,7 +11,7 @@
 //! An exchange polls while its results are on their way, and offers their slots. The results reach
 //! the leader first, so they and the next leases can share an entry.
 //!
-//! The API pushes work with a series of standing polls. Their offer stays in place from one to the
+//! The API serves a worker's credits with a series of standing polls. Their offer stays in place from one to the
 //! next, so the leader hears only of a change in the number of free slots.
 //!
 //! Shards commit their assignments separately. So a poll that could take more is not answered
@@ -22,9 +22,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use quorate_ledger::ReadyTask;
-use quorate_types::task_info::{LeasedTask, TaskInfo};
-use quorate_types::view::LeaseView;
-use quorate_types::worker::PolledWork;
+use quorate_types::view::{LeaseGrant, LeaseView, TaskView};
+use quorate_types::worker::Work;
 use quorate_types::{AgentId, Incarnation, Reply, ShardLayout, Time, Token};
 
 use super::ExternalWorkers;
@@ -43,7 +42,7 @@ const REDELIVERY_DELAY: Duration = Duration::from_secs(1);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Leases wait at most this long for a task of another shard that ranks ahead of them.
 const LINGER_MAX: Duration = Duration::from_millis(250);
-/// The next standing poll comes from this process, and is this late only if the response has ended.
+/// The next standing poll comes from this process, and is this late only if the credits have ended.
 const STANDING_MAX: Duration = Duration::from_millis(50);
 
 impl Poll {
@@ -241,7 +240,7 @@ impl ExternalWorkers {
         &mut self,
         cx: &Ctx<'_>,
         agent: AgentId,
-    ) -> Option<(PendingId, Vec<LeasedTask>)> {
+    ) -> Option<(PendingId, Vec<LeaseGrant>)> {
         let lingering_until = self.lingering.remove(&agent);
         let worker = self.table.get_mut(&agent).filter(|worker| !worker.undelivered.is_empty())?;
         let poll = worker.polls.front().filter(|poll| poll.catch_up != CatchUp::Running)?;
@@ -249,7 +248,7 @@ impl ExternalWorkers {
         let mut leases = Vec::new();
         // The view may be ahead of the event that ends a lease.
         worker.undelivered.retain(|&(task, token)| {
-            let Some(TaskInfo { lease: Some(lease), spec, created, .. }) = cx.view.task(task)
+            let Some(TaskView { lease: Some(lease), spec, created, .. }) = cx.view.task(task)
             else {
                 return false;
             };
@@ -257,7 +256,7 @@ impl ExternalWorkers {
             let order = (Reverse(spec.priority), created, task);
             let state =
                 spec.session.as_ref().and_then(|_| cx.view.shard_of(task)?.small_state(task));
-            let grant = LeasedTask { lease, spec, state, journal: None };
+            let grant = LeaseGrant { lease, spec, state, journal: None };
             leases.extend(is_current.then_some((order, grant)));
             is_current
         });
@@ -341,6 +340,18 @@ impl ExternalWorkers {
         ids.into_iter().for_each(|id| self.answer_poll(cx, id, Vec::new()));
     }
 
+    /// Ends the polls of earlier credits that allow more than these new ones.
+    pub(super) fn end_larger_credits(&mut self, cx: &mut Ctx<'_>, new: &Poll) {
+        let is_larger =
+            |old: &Poll| old.max_leases > new.max_leases || old.max_calls > new.max_calls;
+        let polls = self.table.get(&new.agent).into_iter().flat_map(|worker| &worker.polls);
+
+        let ended = polls.filter(|old| old.feeds_stream && is_larger(old));
+        for id in ended.map(|old| old.id).collect::<Vec<_>>() {
+            self.answer_poll(cx, id, Vec::new());
+        }
+    }
+
     /// Answers a worker's polls, oldest first, while it has undelivered leases.
     fn answer_polls(&mut self, cx: &mut Ctx<'_>, starts: &mut Starts, agent: AgentId) {
         while let Some((id, grants)) = self.take_delivery(cx, agent) {
@@ -351,9 +362,9 @@ impl ExternalWorkers {
         }
     }
 
-    fn answer_poll(&mut self, cx: &mut Ctx<'_>, id: PendingId, leases: Vec<LeasedTask>) {
+    fn answer_poll(&mut self, cx: &mut Ctx<'_>, id: PendingId, leases: Vec<LeaseGrant>) {
         let reply = if self.call_polls.contains(id) {
-            Reply::Work(PolledWork { leases, ..PolledWork::default() })
+            Reply::Work(Work { leases, ..Work::default() })
         } else {
             Reply::Leases(leases)
         };
@@ -461,7 +472,7 @@ impl ExternalWorkers {
     }
 }
 
-const fn key_of(grant: &LeasedTask) -> LeaseKey {
+const fn key_of(grant: &LeaseGrant) -> LeaseKey {
     (grant.lease.task, grant.lease.token)
 }
 

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING;
 use quorate_types::deadlines::Deadlines;
 use quorate_types::passthrough::ResponseHead;
 use quorate_types::{Incarnation, NodeId, Payload, Time};
@@ -302,7 +301,7 @@ impl HostedAgents {
             Ok(Payload::Blob { digest, .. }) => CallUpdate::Failed(format!(
                 "a call's reply must be inline, but it is blob {digest}"
             )),
-            Err(fault) if fault.retry && cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) => {
+            Err(fault) if fault.retry => {
                 CallUpdate::Faulted { message: fault.message, crashed: fault.crashed }
             }
             Err(fault) => CallUpdate::Failed(fault.message),

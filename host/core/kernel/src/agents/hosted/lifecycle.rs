@@ -1,25 +1,20 @@
 //! Registration, upgrade and restart of hosted agents.
 //!
 //! An agent registers once its version is compiled, its component is trusted, and the agent before
-//! it in its supervision group is registered. A new version keeps the agent's incarnation if the
-//! feature level allows, and only reports its new capabilities.
+//! it in its supervision group is registered. A new version keeps the agent's incarnation, and
+//! only reports its new capabilities.
 //!
 //! Retirement reasons and denials go into the log, so their wording is replicated state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_ledger::{
-    Agent, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_ROUTING,
-    FEATURE_LEVEL_SWARMS, REPLICA_STOPPED,
-};
+use quorate_ledger::{Agent, REPLICA_STOPPED};
 use quorate_types::agent::{AgentOptions, Registration};
 use quorate_types::deployment::{DeploymentRequest, SourceVersion};
-use quorate_types::error::legacy;
-use quorate_types::feature_level::FEATURE_LEVEL_LONG_LABELS;
+use quorate_types::error::stored;
 use quorate_types::plugin::SignatureStatus;
-use quorate_types::routing::has_long_label;
-use quorate_types::{AgentSpec, CapabilitySet, Digest, Incarnation, Reply, Request, Time};
+use quorate_types::{AgentSpec, CapabilitySet, Digest, Reply, Request, Time};
 
 use super::HostedAgents;
 use super::supervision::{CrashCause, Restart, Supervision};
@@ -32,8 +27,8 @@ use crate::message::{Purpose, Target, ToCluster};
 const TRUST_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause before a replica whose registration was rejected tries again.
 const REJECTION_DELAY: Duration = Duration::from_secs(2);
-const LEVEL_TOO_LOW: &str =
-    "the cluster's feature level is too low; run: quorate cluster feature-level raise";
+const UNSIGNED: &str = "nobody has signed it: `quorate plugin sign FILE --version 1.0.0` does, or \
+                        let this node take any with `unsigned = true` under [plugins]";
 
 /// Lifecycle state by agent index.
 #[derive(Debug, Default)]
@@ -42,16 +37,14 @@ pub(super) struct Lifecycle {
     register_at: BTreeMap<usize, Time>,
     /// Agents that crashed too often, and the end of their pause.
     suspended: BTreeMap<usize, Time>,
-    /// Untrusted agents: the reason last logged, and whether it went to the audit log.
-    denied: BTreeMap<usize, (String, bool)>,
+    /// Untrusted agents, and the reason last logged.
+    denied: BTreeMap<usize, String>,
     /// Agents that register once the version in their slot is compiled.
     awaiting_version: BTreeSet<usize>,
-    /// Agents that wait for a primary, a release or a feature level, and the reason last logged.
+    /// Agents that wait for a primary or a release, and the reason last logged.
     waiting: BTreeMap<usize, &'static str>,
     /// Reports that the log has not accepted yet, and when to retry each.
     unreported: Vec<(Time, Operation)>,
-    /// Agents that have sent their plugin's name after they registered.
-    plugin_reported: BTreeMap<usize, Incarnation>,
 }
 
 impl Lifecycle {
@@ -109,18 +102,28 @@ impl HostedAgents {
             slots: local.slots,
             hosted: true,
         };
-        let request = if cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
-            let (standby_for, plugin) = (local.standby_for.clone(), Some(local.plugin.clone()));
-            let (deployment, swarms) = (local.deployment.clone(), local.swarms.clone());
-            let queues = SourceVersion::all_queues(&local.profile.sources);
-            let options = AgentOptions { deployment, swarms, queues, ..AgentOptions::default() };
-            let mut profile = local.profile.clone();
-            // A deployment may serve fewer capabilities than its source has handlers for.
-            profile.pausing.retain(|name| spec.capabilities.names().contains(name));
-            Request::RegisterAgent(Registration { spec, standby_for, plugin, options, profile })
-        } else {
-            Request::Register(spec)
+        let options = AgentOptions {
+            deployment: local.deployment.clone(),
+            swarms: local.swarms.clone(),
+            queues: SourceVersion::all_queues(&local.profile.sources),
+            ..AgentOptions::default()
         };
+        let mut profile = local.profile.clone();
+        if profile.sources.is_empty() {
+            profile.version = None;
+            if let Some(version) = self.plugin_version(cx, index) {
+                profile.set_plugin_version(version);
+            }
+        }
+        // A deployment may serve fewer capabilities than its source has handlers for.
+        for names in [&mut profile.pausing].into_iter().chain(&mut profile.failing) {
+            names.retain(|name| spec.capabilities.names().contains(name));
+        }
+
+        let standby_for = local.standby_for.clone();
+        let plugin = Some(local.plugin.clone());
+        let request =
+            Request::RegisterAgent(Registration { spec, standby_for, plugin, options, profile });
         cx.request(Purpose::RegisterAgent(index), Target::SYSTEM, request, INTERNAL_TIMEOUT);
     }
 
@@ -129,20 +132,15 @@ impl HostedAgents {
     fn has_prerequisites(&mut self, cx: &Ctx<'_>, index: usize) -> bool {
         let Some(local) = self.local(cx.config, index) else { return false };
         let named = |name| cx.view.system().agent_named(&local.namespace, name);
-        // A hosted primary that registered below the feature level is about to name its keys.
+        // A stored record can lack the plugin, which names the primary's keys, until its node restarts.
         let is_complete =
             |one: &Agent| !one.spec.hosted || one.plugin.is_some() || one.retired.is_some();
         let is_known = |primary| {
             named(primary).is_some_and(is_complete)
                 || named(&local.name).is_some_and(|own| own.role.is_some())
         };
-        let reason = if local.standby_for.is_some() && !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING)
-            || !local.swarms.is_empty() && !cx.supports(FEATURE_LEVEL_SWARMS)
-            || !local.profile.is_default() && !cx.supports(FEATURE_LEVEL_ROUTING)
-            || has_long_label(&local.profile.labels) && !cx.supports(FEATURE_LEVEL_LONG_LABELS)
+        let reason = if local.release.is_some() && self.versions.current(index) == Digest::default()
         {
-            LEVEL_TOO_LOW
-        } else if local.release.is_some() && self.versions.current(index) == Digest::default() {
             "the cluster does not store this version of its plugin; run: quorate plugin push FILE"
         } else if !local.standby_for.as_deref().is_none_or(is_known) {
             "no agent with its primary's name is registered in its namespace"
@@ -179,15 +177,11 @@ impl HostedAgents {
             self.lifecycle.denied.remove(&index);
             return true;
         };
-        // A new cluster has no audit log yet, and older binaries do not know the request.
-        let denial = (reason, cx.supports(FEATURE_LEVEL_CAPABILITIES));
-        if self.lifecycle.denied.get(&index) != Some(&denial) {
-            let (agent, (reason, audit)) = (self.name_of(cx.config, index), &denial);
+        if self.lifecycle.denied.get(&index) != Some(&reason) {
+            let agent = self.name_of(cx.config, index);
             tracing::error!(agent, reason, "not starting an untrusted agent from the config file");
-            if *audit {
-                cx.report_denial(&agent, reason.clone());
-            }
-            self.lifecycle.denied.insert(index, denial);
+            cx.report_denial(&agent, reason.clone());
+            self.lifecycle.denied.insert(index, reason);
         }
         self.lifecycle.register_at.insert(index, cx.now.mono + TRUST_CHECK_INTERVAL);
         false
@@ -198,22 +192,13 @@ impl HostedAgents {
         if self.versions.current(index) != Digest::default() {
             return None;
         }
-        let reason = match (&cx.config.agents.get(index)?.signature, cx.trust()) {
-            (SignatureStatus::NotRequired, _) => return None,
-            (SignatureStatus::Signed(manifest), Some(trust)) => {
-                return trust.check_publisher(manifest).err();
+        match &cx.config.agents.get(index)?.signature {
+            SignatureStatus::NotRequired => None,
+            SignatureStatus::Signed(manifest) => {
+                cx.view.system().trust().check_publisher(manifest).err()
             }
-            (SignatureStatus::Missing, _) => {
-                "nobody has signed it: `quorate plugin sign FILE --version 1.0.0` does, or let this node \
-                 take any with `unsigned = true` under [plugins]"
-            }
-            // A new cluster raises its level by itself once all members are up.
-            (SignatureStatus::Signed(_), None) => {
-                "the cluster has yet to agree on whom it trusts; if it does not: quorate cluster \
-                 feature-level raise"
-            }
-        };
-        Some(reason.to_owned())
+            SignatureStatus::Missing => Some(UNSIGNED.to_owned()),
+        }
     }
 
     pub(in crate::agents) fn on_registered(
@@ -246,9 +231,7 @@ impl HostedAgents {
         }
         cx.post(ToCluster::PublishWeight(agent, weight));
         // The version may have changed while the registration was in flight.
-        if let Some(Request::Register(spec) | Request::RegisterAgent(Registration { spec, .. })) =
-            sent.as_request()
-        {
+        if let Some(Request::RegisterAgent(Registration { spec, .. })) = sent.as_request() {
             self.report_capabilities(cx, index, &spec.capabilities);
             self.register(cx, index);
         }
@@ -265,7 +248,7 @@ impl HostedAgents {
         let Some(local) = self.local(cx.config, index) else { return };
         let (agent, is_replica) = (&local.name, local.deployment.is_some());
         let delay = if let Some(reason) = permanent(error) {
-            if is_replica && legacy::is_not_placed(&reason.to_string()) {
+            if is_replica && stored::is_not_placed(&reason.to_string()) {
                 tracing::debug!(agent, "a replica was moved or removed before it registered");
             } else {
                 // The spec is invalid, or another incarnation of this node or of the agent won.
@@ -278,7 +261,6 @@ impl HostedAgents {
         };
         if let Some(delay) = delay {
             self.lifecycle.register_at.insert(index, cx.now.mono + delay);
-            self.lifecycle.plugin_reported.remove(&index);
         }
     }
 
@@ -305,21 +287,13 @@ impl HostedAgents {
         self.sync_role(cx, index);
     }
 
-    /// Brings a fenced primary back as the standby, and names the keys of an agent that registered
-    /// below the feature level.
+    /// Brings a fenced primary back as the standby.
     fn sync_role(&mut self, cx: &mut Ctx<'_>, index: usize) {
         let Some((agent, incarnation)) = self.table.registration(index) else { return };
         let record = cx.view.agent(agent).filter(|record| record.incarnation == incarnation);
-        let Some(record) = record.filter(|_| cx.supports(FEATURE_LEVEL_FAILURE_HANDLING)) else {
-            return;
-        };
-        if record.retired.is_none() {
-            if record.plugin.is_none()
-                && self.lifecycle.plugin_reported.insert(index, incarnation) != Some(incarnation)
-            {
-                self.send_registration(cx, index);
-            }
-        } else if record.is_standby() && self.table.unregister(index).is_some() {
+
+        let is_replaced = record.is_some_and(|it| it.retired.is_some() && it.is_standby());
+        if is_replaced && self.table.unregister(index).is_some() {
             tracing::info!(%agent, "a hosted agent was replaced; registering it as the standby");
             self.register(cx, index);
         }
@@ -397,8 +371,7 @@ impl HostedAgents {
         cx.report(Request::Retire { agent, incarnation, reason });
     }
 
-    /// Updates the log if an agent's capabilities differ from `logged`. Below the feature level for
-    /// that, retires the agent instead, and its tasks are reassigned.
+    /// Updates the log if an agent's capabilities differ from `logged`, or its version has changed.
     pub(super) fn report_capabilities(
         &mut self,
         cx: &mut Ctx<'_>,
@@ -407,14 +380,10 @@ impl HostedAgents {
     ) {
         let capabilities = self.versions.capabilities(cx.config, index);
         let Some((agent, incarnation)) = self.table.registration(index) else { return };
-        if capabilities == *logged {
-            return;
+        if capabilities != *logged {
+            cx.report(Request::SetCapabilities { agent, incarnation, capabilities, version: None });
         }
-        if cx.supports(FEATURE_LEVEL_CAPABILITIES) {
-            return cx.report(Request::SetCapabilities { agent, incarnation, capabilities });
-        }
-        let names = capabilities.names().join(", ");
-        self.retire(cx, index, format!("its next version can do {names}"));
+        self.report_plugin_version(cx, index);
     }
 
     pub(in crate::agents) fn on_reported(
@@ -438,15 +407,19 @@ impl HostedAgents {
         }
         // A permanent error means that the incarnation has already ended or been replaced.
         let retryable = result.is_err_and(|error| permanent(&error).is_none());
+        // A plugin's version is reported again at each heartbeat.
+        let has_version =
+            matches!(sent.as_request(), Some(Request::SetCapabilities { version: Some(_), .. }));
         // Of two concurrent capability reports, the older may have committed last.
-        if retryable || self.stale_report(cx, &sent).is_some() {
+        if (retryable && !has_version) || self.stale_report(cx, &sent).is_some() {
             self.lifecycle.unreported.push((cx.now.mono + RETRY_DELAY, sent));
         }
     }
 
     /// The agent and the capabilities in a report, if the agent's capabilities have changed since.
     fn stale_report(&self, cx: &Ctx<'_>, report: &Operation) -> Option<(usize, CapabilitySet)> {
-        let Request::SetCapabilities { agent, incarnation, capabilities } = report.as_request()?
+        let Request::SetCapabilities { agent, incarnation, capabilities, .. } =
+            report.as_request()?
         else {
             return None;
         };

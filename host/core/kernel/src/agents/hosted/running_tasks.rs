@@ -70,6 +70,17 @@ impl RunningTasks {
         true
     }
 
+    /// Moves the end of the run timeout, if the agent is running the task.
+    pub(super) fn extend(&mut self, work: WorkId, deadline: Time) {
+        let is_running = |task: &&mut RunningTask| {
+            task.deadline.is_some() && matches!(task.phase, Phase::Active)
+        };
+        if let Some(task) = self.table.get_mut(&work).filter(is_running) {
+            task.deadline = Some(deadline);
+            self.due.set(work, deadline);
+        }
+    }
+
     /// Pauses a task until `until` or its deadline, whichever comes first.
     pub(super) fn pause(&mut self, work: WorkId, fault: WorkFailure, until: Time) {
         if let Some(task) = self.table.get_mut(&work) {

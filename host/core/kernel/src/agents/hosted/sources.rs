@@ -6,7 +6,7 @@
 use quorate_ledger::Deployment;
 use quorate_types::Digest;
 use quorate_types::deployment::{DeploymentName, ReplicaVersions, SourceVersion};
-use quorate_types::task_info::LeasedTask;
+use quorate_types::view::LeaseGrant;
 
 use super::HostedAgents;
 use crate::context::Ctx;
@@ -47,12 +47,13 @@ impl HostedAgents {
         &self,
         cx: &Ctx<'_>,
         index: usize,
-        grant: &LeasedTask,
+        grant: &LeaseGrant,
     ) -> LeaseVersion {
         let task = grant.lease.task;
         let capabilities = &grant.spec.capabilities;
         let run = cx.view.shard_of(task).map(|shard| shard.run_versions(task)).unwrap_or_default();
-        let Some(chosen) = SourceVersion::choose(self.sources(index), capabilities, run.tie) else {
+        let sources = self.sources(index);
+        let Some(chosen) = SourceVersion::choose_for_run(sources, capabilities, run.tie) else {
             return LeaseVersion::Component(self.version_for(cx, index, capabilities.first()));
         };
         // Such a task has no journal, and cannot be deferred.
@@ -60,13 +61,14 @@ impl HostedAgents {
             return LeaseVersion::Source(chosen.digest);
         }
 
+        let tie = run.tie.map(|tie| tie.version.as_str());
         let is_named = run.attempt == Some(chosen.name.as_str());
         let is_safe = self.deployment_of(cx, index).is_none_or(|record| {
             // Another node has begun the run on a version that this one is still loading.
             let mut versions = record.kept.iter().chain([&record.digest]);
             let is_behind = self.versions.current(index) != record.digest
-                && run.tie != Some(chosen.name.as_str())
-                && versions.any(|digest| run.tie == Some(digest.short().as_str()));
+                && tie != Some(chosen.name.as_str())
+                && versions.any(|digest| tie == Some(digest.short().as_str()));
             !is_behind && record.has_version(chosen.digest)
         });
         if is_named && is_safe {
@@ -101,16 +103,16 @@ impl HostedAgents {
         Some(ReplicaVersions { agent, incarnation, versions, slots: local.slots, swarms })
     }
 
-    /// Whether the log has a replica's registration, with the versions that this node has for it.
+    /// Whether the log has a replica's registration, with this node's versions and settings for it.
     pub(in crate::agents) fn has_reported_versions(&self, cx: &Ctx<'_>, index: usize) -> bool {
         let Some(local) = self.replicas.get(&index) else { return true };
         let record = self.table.registration(index).and_then(|(agent, _)| cx.view.agent(agent));
-        let Some(record) = record else { return local.profile.sources.is_empty() };
+        // A registration in flight may carry the settings of an earlier revision.
+        let Some(record) = record else { return false };
 
         let has_settings =
             record.spec.slots == local.slots && !self.unreported_swarms.contains(&index);
-        record.profile.sources == local.profile.sources
-            && (has_settings || local.profile.sources.is_empty())
+        record.profile.sources == local.profile.sources && has_settings
     }
 
     /// Notes that the log has accepted a report.

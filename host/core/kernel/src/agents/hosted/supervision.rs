@@ -5,8 +5,8 @@
 //! and a poison task must not take the agent away from everyone else. Only consecutive crashes on
 //! different work *restart* the agent: it is retired in the log, its tasks are reassigned, and it
 //! registers again after a pause, along with the group members that the rule selects. Unlike in
-//! OTP, the supervisor never gives up, and the pause stays short. In Python and JavaScript an
-//! uncaught exception is a crash, so the cause is often an outage of some other service.
+//! OTP, the supervisor never gives up, and the pause stays short. An uncaught exception or a
+//! panic is no crash, because its cause is most often the work or an outage of some other service.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

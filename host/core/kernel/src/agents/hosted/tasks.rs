@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING;
 use quorate_types::attestation::AttemptFailure;
-use quorate_types::task_info::LeasedTask;
-use quorate_types::view::LeaseView;
-use quorate_types::worker::{AttemptEnd, Deferral, FEATURE_LEVEL_HANDLERS, WorkerRequest};
+use quorate_types::service::WorkflowRequest;
+use quorate_types::view::{LeaseGrant, LeaseView};
+use quorate_types::worker::{AttemptEnd, Deferral, WorkerRequest};
+use quorate_types::workflow::note;
 use quorate_types::{GroupId, Payload, Reply, Request, RequestError, TaskId, Token};
 
 use super::running_tasks::Phase;
@@ -19,7 +19,8 @@ use crate::frame::{Abort, OpResult, Operation, OperationError, Response};
 use crate::io::{Effect, WorkFailure, WorkId, WorkOrder, WorkResult};
 use crate::message::{Purpose, Target};
 
-/// The run timeout of a task that sets none, so that a stuck agent frees its slot.
+/// The run timeout of a task that sets none, so that a stuck agent frees its slot. It starts again
+/// at each step, child and wait.
 const RUN_TIMEOUT_DEFAULT: Duration = Duration::from_secs(600);
 /// The pause before a result is sent again, because a full log rejects it immediately.
 const RECORD_RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -79,7 +80,7 @@ impl HostedAgents {
         }
     }
 
-    fn deliver_task(&mut self, cx: &mut Ctx<'_>, work: WorkId, index: usize, grant: LeasedTask) {
+    fn deliver_task(&mut self, cx: &mut Ctx<'_>, work: WorkId, index: usize, grant: LeaseGrant) {
         let LeaseView { task, token, .. } = grant.lease;
         let (version, whole_lease) = match self.version_of_lease(cx, index, &grant) {
             LeaseVersion::Component(version) => (version, None),
@@ -87,7 +88,7 @@ impl HostedAgents {
                 // A worker node has no journals. Nothing is delivered again after it has run.
                 let shard = cx.view.shard_of(task).filter(|_shard| !cx.is_worker());
                 let journal = shard.and_then(|shard| shard.short_journal(task));
-                (version, Some(Box::new(LeasedTask { journal, ..grant.clone() })))
+                (version, Some(Box::new(LeaseGrant { journal, ..grant.clone() })))
             }
             LeaseVersion::Outdated => {
                 let reason = "the deployment is changing its version".to_owned();
@@ -98,7 +99,7 @@ impl HostedAgents {
             }
         };
 
-        let LeasedTask { lease, spec, state, .. } = grant;
+        let LeaseGrant { lease, spec, state, .. } = grant;
         let order = WorkOrder {
             agent: index,
             version,
@@ -129,6 +130,21 @@ impl HostedAgents {
         let deadline = cx.now.mono + run_ms.map_or(RUN_TIMEOUT_DEFAULT, Duration::from_millis);
         if self.tasks.start(work, deadline) {
             starts.queue(cx, [lease]);
+        }
+    }
+
+    /// Restarts the default run timeout of a workflow that goes on. Otherwise the timeout would cut
+    /// a step of every long run, and that step would be repeated.
+    pub(crate) fn observe_request(&mut self, cx: &Ctx<'_>, request: &Request) {
+        if let Request::As(_, inner) | Request::Keyed(_, inner) = request {
+            return self.observe_request(cx, inner);
+        }
+        let Request::Workflow(WorkflowRequest::Write(write)) = request else { return };
+        let Some(work) = self.tasks.of_lease((write.task, write.token)) else { return };
+
+        let is_default = cx.view.timeouts(write.task).is_none_or(|it| it.run_ms.is_none());
+        if is_default && write.entries.iter().any(|entry| !note::is_note(&entry.name)) {
+            self.tasks.extend(work, cx.now.mono + RUN_TIMEOUT_DEFAULT);
         }
     }
 
@@ -175,7 +191,7 @@ impl HostedAgents {
             result.map_err(|fault| AttemptFailure { error: fault.message, retry: fault.retry });
         let request = if effects.is_some() && result.is_ok() {
             // Only a turn has state, and the leader has agreed to a task's first event. So the
-            // cluster has the feature level, and the result needs no signature.
+            // result needs no signature.
             let attempts = vec![AttemptEnd { effects, ..AttemptEnd::new(task, token, result) }];
             Request::Worker(WorkerRequest::Finish { namespace: None, attempts })
         } else {
@@ -188,7 +204,7 @@ impl HostedAgents {
         let Some(running) = self.tasks.get(work) else { return };
         // A leased task always belongs to a group of this cluster.
         let group = cx.config.layout.group_of_task(running.lease.0).unwrap_or(GroupId::SYSTEM);
-        let abort = running.abort.filter(|_abort| cx.supports(FEATURE_LEVEL_FAILURE_HANDLING));
+        let abort = running.abort;
         self.tasks.finish(work, request.clone(), None);
         let operation = match (request, abort) {
             (Request::Fail(task, token, reason, true), Some(cause)) => {
@@ -236,11 +252,7 @@ impl HostedAgents {
                 self.record_result(cx, work, request);
             }
             Ok(_) | Err(_) => {
-                let Some(mut request) = self.unrecorded(work) else { return };
-                // The leader may run an older binary, which cannot decode a returned task.
-                if let Request::ReleaseTask(task, token, error) = request {
-                    request = attested(cx, task, token, Err(AttemptFailure { error, retry: true }));
-                }
+                let Some(request) = self.unrecorded(work) else { return };
                 self.tasks.finish(work, request, Some(cx.now.mono + RECORD_RETRY_DELAY));
             }
         }
@@ -289,7 +301,7 @@ fn unbatched(result: OpResult) -> OpResult {
 fn deferral(cx: &Ctx<'_>, task: TaskId, token: Token, fault: &WorkFailure) -> Option<Request> {
     let delay = fault.retry_after.filter(|_delay| !fault.overloaded)?;
     let compares_results = cx.view.attestation(task, token, &Ok(Payload::default())).is_some();
-    if compares_results || !cx.supports(FEATURE_LEVEL_HANDLERS) {
+    if compares_results {
         return None;
     }
 

@@ -54,6 +54,7 @@ impl Cluster {
     }
 
     pub(crate) fn on_resources(&mut self, resources: Resources) {
+        self.vitals.set_own_space(resources.disk);
         Arc::make_mut(&mut self.health.gauges).resources = resources;
     }
 

@@ -3,28 +3,31 @@
 use std::sync::atomic::Ordering;
 
 use quorate_dispatch::OPEN_POOLS_MAX;
-use quorate_ledger::{Activate, FEATURE_LEVEL_REGISTRY, SystemCommand};
+use quorate_ledger::{Activate, Offer, SystemCommand};
+use quorate_types::rollout::Plan;
 use quorate_types::{DisconnectReason, NetworkEvent};
 
 use super::*;
 use crate::frame::{Operation, OperationError, Response};
 
 pub(super) fn activate(name: &str) -> SystemCommand {
-    SystemCommand::ActivatePolicy(Activate {
+    let activate = Activate {
         slot: "balancer".to_owned(),
         name: name.to_owned(),
         digest: Digest::of(name.as_bytes()),
         world: "quorate:balancer/policy@0.1.0".to_owned(),
         config: Bytes::new(),
         rules: Default::default(),
-    })
+    };
+    let plan = Plan { soak_ms: 0, ..Plan::default() };
+    SystemCommand::OfferPolicy(Offer { activate, plan, origin: None })
 }
 
 #[test]
 fn placement_pauses_during_overlapping_activations() {
     let mut env = Harness::with_agents(&["echo"]);
     let not_before = Some(env.now + Duration::from_millis(100));
-    let task = env.submit_spec(TaskDefinition { not_before, ..task("echo") });
+    let task = env.submit_spec(TaskSpec { not_before, ..task("echo") });
 
     env.held = Some(Vec::new());
     env.apply(activate("least-used"));
@@ -65,7 +68,7 @@ fn activation_is_retried_at_next_leader() {
 
 #[test]
 fn untrusted_component_is_denied_and_audited_despite_force() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_REGISTRY, &["echo"]);
+    let mut env = Harness::with_agents(&["echo"]);
     env.prepare_error = Some(PreparationError::Denied("nobody has signed it".to_owned()));
     let apply = env.request(apply_policy("balancer", "stranger", Plan::default(), true));
     let refused = env.response(apply);
@@ -111,7 +114,6 @@ fn concurrent_activations_are_limited() {
 #[test]
 fn unready_member_blocks_activation() {
     let (mut env, peer) = leads_another();
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_REGISTRY));
     let mut apply = |result: Result<Response, OperationError>| {
         env.sent.clear();
         let sent = env.request(wanted("mine"));

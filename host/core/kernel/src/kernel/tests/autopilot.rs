@@ -1,6 +1,6 @@
 //! Joining, actors, automatic voters, address corrections and draining.
 
-use quorate_ledger::{FEATURE_LEVEL_ACCESS, NodeUp};
+use quorate_ledger::NodeUp;
 use quorate_membership::Config;
 use quorate_types::access::{AccessChange, Joiner, NewInvitation};
 use quorate_types::idempotency::Idempotency;
@@ -9,7 +9,7 @@ use quorate_types::member::{MemberRequest, NewVoters};
 use super::*;
 
 fn cluster(agents: &[&str]) -> Harness {
-    let mut env = Harness::at_level(FEATURE_LEVEL_ACCESS, agents);
+    let mut env = Harness::with_agents(agents);
     env.group(&[1], &[]);
     env
 }
@@ -99,7 +99,7 @@ fn voters_grow_in_pairs_only_where_configured_and_not_against_an_operator() {
 }
 
 #[test]
-fn lost_voter_is_dropped_from_level_17_and_a_spare_server_takes_its_vote() {
+fn lost_voter_is_dropped_and_a_spare_server_takes_its_vote() {
     let mut env = cluster(&[]);
     env.kernel.state.config.autopilot.voters = Some(3);
     (2..=4).for_each(|id| start(&mut env, id));
@@ -111,8 +111,6 @@ fn lost_voter_is_dropped_from_level_17_and_a_spare_server_takes_its_vote() {
     env.peers.remove(&NodeId(3));
     let down = NetworkEvent::PeerDown(NodeId(3), quorate_types::DisconnectReason::Refused);
     env.feed(Input::Network(down));
-    assert!(matches!(env.error(without(3)), RequestError::Invalid(_)), "below the level");
-    env.apply(SystemCommand::RaiseFeatureLevel(17));
     assert!(matches!(env.error(without(2)), RequestError::Invalid(_)), "node 2 is up");
     assert_eq!(env.reply(without(3)), Reply::Done);
     env.group(&[1, 2], &[3, 4]);

@@ -1,8 +1,6 @@
 //! The entries, barriers and frames that a task costs.
 
-use quorate_ledger::{
-    Assignment, FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_QUEUES, SLOT_BALANCER, ShardCommand,
-};
+use quorate_ledger::{Assignment, SLOT_BALANCER, ShardCommand};
 use quorate_types::Token;
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::queue::ScopedName;
@@ -22,7 +20,7 @@ fn count<T>(env: &mut Harness, work: impl FnOnce(&mut Harness) -> T) -> (u64, T)
     (env.index(LOG) - before, result)
 }
 
-fn submission(number: u64, spec: TaskDefinition) -> Request {
+fn submission(number: u64, spec: TaskSpec) -> Request {
     Request::Submit(vec![Submission::new(spec, (2, 1, number))])
 }
 
@@ -75,31 +73,29 @@ fn exchange((agent, incarnation): Worker, leases: &[LeaseView], wait_ms: u64) ->
 
 #[test]
 fn writes_during_a_commit_share_the_next_entry_and_keep_their_answers() {
-    for (level, expected) in [(FEATURE_LEVEL_QUEUES, 53), (FEATURE_LEVEL_BATCHES, 2)] {
-        let mut env = Harness::at_level(level, &[]);
-        let (_worker, leases) = busy_worker(&mut env);
-        let complete = |token| Request::Complete(leases[0].task, token, Payload::default());
-        let (entries, (submissions, stale, current)) = count(&mut env, |env| {
-            env.held = Some(Vec::new());
-            let submissions: Vec<_> =
-                (0..51).map(|number| env.request(submission(number, task("sing")))).collect();
-            let stale = env.request(complete(Token(99)));
-            let current = env.request(complete(leases[0].token));
-            assert!(env.responses.is_empty(), "nothing is acknowledged before its commit");
-            env.release();
-            (submissions, stale, current)
-        });
-        assert_eq!(entries, expected, "at level {level}");
-        let tasks: Vec<_> = submissions.into_iter().map(|id| submitted(&mut env, id)).collect();
-        assert!(tasks.is_sorted_by(|one, next| one < next), "{tasks:?}");
-        assert!(matches!(env.response(stale), Some(Err(RequestError::Conflict(_)))));
-        assert_eq!(env.response(current), Some(Ok(Reply::Done)));
-    }
+    let mut env = Harness::with_agents(&[]);
+    let (_worker, leases) = busy_worker(&mut env);
+    let complete = |token| Request::Complete(leases[0].task, token, Payload::default());
+    let (entries, (submissions, stale, current)) = count(&mut env, |env| {
+        env.held = Some(Vec::new());
+        let submissions: Vec<_> =
+            (0..51).map(|number| env.request(submission(number, task("sing")))).collect();
+        let stale = env.request(complete(Token(99)));
+        let current = env.request(complete(leases[0].token));
+        assert!(env.responses.is_empty(), "nothing is acknowledged before its commit");
+        env.release();
+        (submissions, stale, current)
+    });
+    assert_eq!(entries, 2);
+    let tasks: Vec<_> = submissions.into_iter().map(|id| submitted(&mut env, id)).collect();
+    assert!(tasks.is_sorted_by(|one, next| one < next), "{tasks:?}");
+    assert!(matches!(env.response(stale), Some(Err(RequestError::Conflict(_)))));
+    assert_eq!(env.response(current), Some(Ok(Reply::Done)));
 }
 
 #[test]
 fn queued_writes_leave_when_they_are_old_or_large_or_precede_a_pause() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::with_agents(&[]);
     env.held = Some(Vec::new());
     (0..3).for_each(|number| _ = env.request(submission(number, task("sing"))));
     assert_eq!(held(&env), 1);
@@ -108,7 +104,7 @@ fn queued_writes_leave_when_they_are_old_or_large_or_precede_a_pause() {
 
     let input = Payload::Inline(vec![0; INLINE_BYTES_MAX].into());
     for number in 3..5 {
-        env.request(submission(number, TaskDefinition { input: input.clone(), ..task("sing") }));
+        env.request(submission(number, TaskSpec { input: input.clone(), ..task("sing") }));
     }
     assert_eq!(held(&env), 3, "the second does not fit beside the first");
 
@@ -121,13 +117,56 @@ fn queued_writes_leave_when_they_are_old_or_large_or_precede_a_pause() {
         Command::decode(entry).expect("an entry").0
     };
     let last: Vec<_> = env.held.iter().flatten().skip(3).map(command).collect();
-    assert!(matches!(last[0], Command::Shard(ShardCommand::Submit(_))));
+    assert!(matches!(last[0], Command::Shard(ShardCommand::SubmitTasks(_))));
     assert_eq!(last[1..], [Command::Shard(pause)]);
+}
+
+/// Commits one entry with a submission of each of `clients`, which takes two milliseconds.
+fn commit_slowly<const CLIENTS: usize>(env: &mut Harness) {
+    env.held = Some(Vec::new());
+    let mut numbers = 1000..;
+    let next = |()| submission(numbers.next().expect("endless"), task("sing"));
+    together(env, [(); CLIENTS].map(next));
+    env.advance(Duration::from_millis(2));
+    env.release();
+    env.held = Some(Vec::new());
+}
+
+#[test]
+fn entry_lingers_for_the_clients_that_the_previous_one_has_answered() {
+    let mut env = Harness::with_agents(&[]);
+    commit_slowly::<16>(&mut env);
+
+    (0..15).for_each(|number| _ = env.request(submission(number, task("sing"))));
+    assert_eq!(held(&env), 0);
+    env.request(submission(15, task("sing")));
+    assert_eq!(held(&env), 1, "all are back");
+}
+
+#[test]
+fn entry_lingers_no_longer_than_the_previous_one_took() {
+    let mut env = Harness::with_agents(&[]);
+    commit_slowly::<16>(&mut env);
+
+    env.request(submission(0, task("sing")));
+    env.advance(Duration::from_millis(1));
+    assert_eq!(held(&env), 0);
+    env.advance(Duration::from_millis(1));
+    assert_eq!(held(&env), 1);
+}
+
+#[test]
+fn entry_does_not_linger_for_a_few_clients() {
+    let mut env = Harness::with_agents(&[]);
+    commit_slowly::<11>(&mut env);
+
+    env.request(submission(0, task("sing")));
+    assert_eq!(held(&env), 1);
 }
 
 #[test]
 fn every_write_of_a_failed_entry_is_retried() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &["echo"]);
+    let mut env = Harness::with_agents(&["echo"]);
     env.held = Some(Vec::new());
     let ids = together(&mut env, [0, 1].map(|number| submission(number, task("echo"))));
     let held = env.held.take().expect("held");
@@ -141,28 +180,26 @@ fn every_write_of_a_failed_entry_is_retried() {
 
 #[test]
 fn submission_and_lease_take_one_entry_if_a_worker_waits() {
-    for (level, expected) in [(FEATURE_LEVEL_QUEUES, 2), (FEATURE_LEVEL_BATCHES, 1)] {
-        let mut env = Harness::at_level(level, &[]);
-        let worker = env.register("echo");
-        let poll = env.take(worker, LONG_WAIT_MS);
-        let (entries, task) = count(&mut env, |env| env.submit("echo"));
-        assert_eq!((entries, env.leases(poll)[0].lease.task), (expected, task), "level {level}");
-        assert_eq!(env.explain(task).history.decisions.len(), 1);
-    }
+    let mut env = Harness::with_agents(&[]);
+    let worker = env.register("echo");
+    let poll = env.take(worker, LONG_WAIT_MS);
+    let (entries, task) = count(&mut env, |env| env.submit("echo"));
+    assert_eq!((entries, env.leases(poll)[0].lease.task), (1, task));
+    assert_eq!(env.explain(task).history.decisions.len(), 1);
 }
 
 #[test]
 fn lease_in_the_submitting_entry_respects_priority_delay_and_pause() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::with_agents(&[]);
     env.apply(ShardCommand::PauseQueue(ScopedName::new("default", "paused"), true));
     let worker = env.register("echo");
     let poll = env.take(worker, LONG_WAIT_MS);
     let specs = [
-        TaskDefinition { priority: 9, queue: "paused".to_owned(), ..task("echo") },
-        TaskDefinition { priority: 9, not_before: Some(env.now + SECOND), ..task("echo") },
-        TaskDefinition { priority: 9, ..task("sing") },
-        TaskDefinition { priority: 1, ..task("echo") },
-        TaskDefinition { priority: 2, ..task("echo") },
+        TaskSpec { priority: 9, queue: "paused".to_owned(), ..task("echo") },
+        TaskSpec { priority: 9, not_before: Some(env.now + SECOND), ..task("echo") },
+        TaskSpec { priority: 9, ..task("sing") },
+        TaskSpec { priority: 1, ..task("echo") },
+        TaskSpec { priority: 2, ..task("echo") },
     ];
     let requests =
         [0_u8, 1, 2, 3, 4].map(|at| submission(at.into(), specs[usize::from(at)].clone()));
@@ -173,13 +210,13 @@ fn lease_in_the_submitting_entry_respects_priority_delay_and_pause() {
 
 #[test]
 fn wrong_prediction_leases_no_other_task() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::with_agents(&[]);
     let worker = env.register("echo");
     let poll = env.take(worker, LONG_WAIT_MS);
     env.held = Some(Vec::new());
     let id = env.request(submission(1, task("echo")));
     // An entry of the previous leader takes the predicted id.
-    let earlier = ShardCommand::Submit(vec![Submission::new(task("sing"), (3, 1, 1))]);
+    let earlier = ShardCommand::submit(vec![Submission::new(task("sing"), (3, 1, 1))]);
     let Outcome::Submitted(other) = env.apply(earlier) else { panic!("expected a task") };
     env.release();
     let own = submitted(&mut env, id);
@@ -189,7 +226,7 @@ fn wrong_prediction_leases_no_other_task() {
 
 #[test]
 fn result_of_a_hosted_agent_and_its_next_lease_take_one_entry() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &["echo"]);
+    let mut env = Harness::with_agents(&["echo"]);
     let tasks = [(); 4].map(|()| env.submit("echo"));
     let (work, _order) = env.work.remove(0);
     let (entries, ()) =
@@ -200,7 +237,7 @@ fn result_of_a_hosted_agent_and_its_next_lease_take_one_entry() {
 
 #[test]
 fn results_of_an_exchange_and_its_next_leases_take_one_entry() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::with_agents(&[]);
     let (worker, leases) = busy_worker(&mut env);
     let requests = exchange(worker, &leases[..3], LONG_WAIT_MS);
     let (entries, [results, poll]) = count(&mut env, |env| together(env, requests));
@@ -210,7 +247,7 @@ fn results_of_an_exchange_and_its_next_leases_take_one_entry() {
 
 #[test]
 fn exchange_without_wait_stays_open_until_its_results_commit() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::with_agents(&[]);
     let (worker, leases) = busy_worker(&mut env);
     env.held = Some(Vec::new());
     let [_results, poll] = together(&mut env, exchange(worker, &leases, 0));
@@ -224,7 +261,7 @@ fn exchange_without_wait_stays_open_until_its_results_commit() {
 
 #[test]
 fn refused_result_ends_only_the_wait_of_its_exchange() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::with_agents(&[]);
     let (worker, leases) = busy_worker(&mut env);
     let stale = LeaseView { token: Token(99), ..leases[0].clone() };
     let [_results, poll] = together(&mut env, exchange(worker, &[stale], LONG_WAIT_MS));
@@ -237,7 +274,7 @@ fn refused_result_ends_only_the_wait_of_its_exchange() {
 
 #[test]
 fn one_step_assigns_more_than_one_command_holds() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::with_agents(&[]);
     let spec = AgentSpec { slots: 600, ..worker_spec("wide", &["echo"]) };
     let (agent, incarnation) = env.ask(op::register(spec));
     let batch = (0..600).map(|number| Submission::new(task("echo"), (2, 1, number)));
@@ -249,7 +286,7 @@ fn one_step_assigns_more_than_one_command_holds() {
 
 #[test]
 fn short_poll_needs_a_barrier_only_if_it_gets_no_work() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::with_agents(&[]);
     let worker = env.register("echo");
     env.submit("echo");
     env.barriers = 0;
@@ -267,7 +304,7 @@ fn short_poll_needs_a_barrier_only_if_it_gets_no_work() {
 
 #[test]
 fn short_poll_at_a_lagging_node_gets_no_finished_lease() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::with_agents(&[]);
     let (worker, leases) = busy_worker(&mut env);
     // Behave like a node that has neither delivered the leases nor applied the first result.
     env.kernel.subsystems.agents.external.forget_polls();

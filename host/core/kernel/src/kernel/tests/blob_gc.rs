@@ -22,9 +22,9 @@ impl Harness {
 #[test]
 fn referenced_blobs_are_never_dropped() {
     let mut env = Harness::with_agents(&["echo"]);
-    env.submit_spec(TaskDefinition { input: content("queued"), ..task("nobody") });
-    env.submit_spec(TaskDefinition { input: content("running"), ..task("echo") });
-    let done = env.submit_spec(TaskDefinition { input: content("finished"), ..task("echo") });
+    env.submit_spec(TaskSpec { input: content("queued"), ..task("nobody") });
+    env.submit_spec(TaskSpec { input: content("running"), ..task("echo") });
+    let done = env.submit_spec(TaskSpec { input: content("finished"), ..task("echo") });
     let at = env.work.iter().position(|(_work, order)| order.task == Some(done));
     let (work, _order) = env.work.remove(at.expect("work was started"));
     env.feed(Input::WorkEnded(work, Ok(content("result"))));
@@ -39,7 +39,7 @@ fn referenced_blobs_are_never_dropped() {
 #[test]
 fn blobs_are_dropped_after_task_record_expires() {
     let mut env = Harness::with_agents(&["echo"]);
-    let spec = TaskDefinition { input: content("input"), retention_ms: 1_000, ..task("echo") };
+    let spec = TaskSpec { input: content("input"), retention_ms: 1_000, ..task("echo") };
     let task = env.submit_spec(spec);
     env.finish_last(Ok(content("result")));
     assert_eq!(env.drop_of(&["input", "result"]), [], "kept as long as the record");

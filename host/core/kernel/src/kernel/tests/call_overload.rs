@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_types::agent::AgentOptions;
 use quorate_types::worker::{WorkerCallId, WorkerRequest};
 
@@ -46,7 +45,7 @@ fn errors(env: &Harness) -> Vec<&RequestError> {
 
 impl Pool {
     fn new(call_times_ms: &[u64]) -> Self {
-        let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
+        let mut env = Harness::with_agents(&[]);
         let register = |(nth, ms): (usize, &u64)| {
             let options = AgentOptions { calls: true, ..AgentOptions::default() };
             let spec = worker_spec(&format!("w{nth}"), &["echo"]);

@@ -1,18 +1,12 @@
-//! The frames of a call between two nodes, on both sides of the level that makes them compact.
+//! The frames of a call between two nodes.
 
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::span::SpanId;
 
 use super::*;
-use crate::frame::{CallFrame, CallUpdate, FEATURE_LEVEL_COMPACT_CALLS};
+use crate::frame::{CallFrame, CallUpdate};
 
 const PEER: NodeId = NodeId(2);
-
-fn at_level(level: u32) -> Harness {
-    let env = Harness::at_level(level, &["echo"]);
-    assert_eq!(env.ledger().feature_level(), level);
-    env
-}
 
 /// Serves a peer's call with a streamed chunk and `rest`, and returns the frames of the reply.
 fn serve(env: &mut Harness, rest: Bytes) -> Vec<CallFrame> {
@@ -31,11 +25,8 @@ fn serve(env: &mut Harness, rest: Bytes) -> Vec<CallFrame> {
 }
 
 #[test]
-fn last_chunk_carries_the_end_of_a_reply_only_from_its_level() {
-    let old = serve(&mut at_level(FEATURE_LEVEL_COMPACT_CALLS - 1), "cde".into());
-    assert!(matches!(old[..], [_, _, CallFrame::Update { update: CallUpdate::Done(5), .. }]));
-
-    let mut env = at_level(FEATURE_LEVEL_COMPACT_CALLS);
+fn last_chunk_carries_the_end_of_a_reply() {
+    let mut env = Harness::with_agents(&["echo"]);
     let short = serve(&mut env, "cde".into());
     assert!(
         matches!(&short[..], [_, CallFrame::LastChunk(CallId(1), 2, 5, last)] if last == "cde")
@@ -49,7 +40,7 @@ fn last_chunk_carries_the_end_of_a_reply_only_from_its_level() {
 
 #[test]
 fn last_chunk_reaches_the_caller_as_a_chunk_and_an_end() {
-    let mut env = at_level(FEATURE_LEVEL_COMPACT_CALLS);
+    let mut env = Harness::with_agents(&["echo"]);
     env.feed(Input::Call { id: CallId(1), spec: Box::new(call("echo")) });
     env.finish_last(Ok(Payload::Inline("reply".into())));
     let [Ok(CallEvent::Chunk(chunk)), Ok(CallEvent::Done { attempts: 1, .. })] = &env.events[..]

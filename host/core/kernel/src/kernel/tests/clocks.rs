@@ -1,7 +1,6 @@
 //! Jumps of the wall clock of a cluster's only voter.
 
-use quorate_ledger::FEATURE_LEVEL_CLOCK;
-use quorate_types::schedule::{LABEL_SCHEDULED_FOR, ScheduleDefinition, ScheduleRequest};
+use quorate_types::schedule::{LABEL_SCHEDULED_FOR, ScheduleRequest, ScheduleSpec};
 use quorate_types::service::TaskFilter;
 
 use super::*;
@@ -12,9 +11,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 fn cluster() -> Harness {
     let mut env = Harness::with_agents(&[]);
     env.feed(Input::GroupMembers { group: GroupId::SYSTEM, voters: vec![NODE], learners: vec![] });
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CLOCK));
     run_at(&mut env, 100, 0);
-    let spec = ScheduleDefinition::new("tick", "* * * * *", task("work"));
+    let spec = ScheduleSpec::new("tick", "* * * * *", task("work"));
     env.reply(Request::Schedule(ScheduleRequest::Add(Box::new(spec))));
     env
 }

@@ -32,11 +32,10 @@ use quorate_types::service::{
 };
 use quorate_types::session::QueuedTurn;
 use quorate_types::task_event::{EventDrop, EventsPublished, TaskEvent};
-use quorate_types::task_info::{LeasedTask, TaskInfo, TaskInfoPage};
 use quorate_types::ticket::{self, TicketClaims, TicketIssuer, TicketVerb};
 use quorate_types::view::{
-    AgentView, CallSpec, Decision, GroupView, LeaseView, MemberView, NodeView, PolicyView,
-    RoutingHistory, SkippedTasks,
+    AgentView, CallSpec, Decision, GroupView, LeaseGrant, LeaseView, MemberView, NodeView,
+    PolicyView, RoutingHistory, SkippedTasks, TaskPage, TaskView,
 };
 use quorate_types::workflow::{JournalPage, TaskTree, TreeTask};
 use quorate_types::{CallId, Digest, Index, NodeId, Reply, Request, TaskState, Term, Time};
@@ -59,12 +58,12 @@ use quorate_types::queue::{Listing, QueueInfo, QueueInfoPage, QueueRequest, Task
 use quorate_types::quota::QuotaRequest;
 use quorate_types::rotation::{Phase, RotationStep, SecretId};
 use quorate_types::routing::Metrics;
-use quorate_types::schedule::{ScheduleInfo, ScheduleInfoPage, ScheduleRequest};
+use quorate_types::schedule::{SchedulePage, ScheduleRequest, ScheduleView};
 use quorate_types::secret::{SecretRequest, SecretValue, SecretView, Secrets};
 use quorate_types::swarm::{SwarmChange, SwarmReply, SwarmRequest};
 use quorate_types::worker::{
-    AttemptEnd, Deferral, OutputPart, OutputPosition, PolledWork, WorkPoll, WorkerCall,
-    WorkerCallId, WorkerRequest,
+    AttemptEnd, Deferral, OutputPart, OutputPosition, Work, WorkPoll, WorkerCall, WorkerCallId,
+    WorkerRequest,
 };
 
 const WORKER_CALL: WorkerCallId = WorkerCallId { node: NODE, agent: AGENT, nonce: 78 };
@@ -109,12 +108,11 @@ fn worker_requests() -> Samples<WorkerRequest> {
             done_ppm: 250_000, note: "a quarter".into(),
         }),
         "task-output" => TaskOutput(task(), TOKEN, output_part()),
-        "read-output" => ReadOutput(task(), OutputPosition { attempt: 2, offset: 5 }),
         "defer-task" => DeferTask(Deferral {
             task: task(), token: TOKEN, delay_ms: 1500, reason: "why".into(),
         }),
         "pause-task" => PauseTask(quorate_types::run::Pause {
-            task: task(), token: TOKEN, reason: "why".into(),
+            task: task(), token: TOKEN, reason: "why".into(), until_retry: false,
         }),
         "call-output" => CallOutput { call: WORKER_CALL, part: output_part(), is_last: true },
         "defer-call" => DeferCall { call: WORKER_CALL, delay_ms: 1500, reason: "why".into() },
@@ -152,10 +150,11 @@ fn slot_requests() -> Samples<SlotRequest> {
 fn relay_frames() -> Samples<RelayFrame> {
     let worker = (AGENT, INCARNATION);
     variants!(RelayFrame;
-        "pull" => Pull(Pull { poll: 1, worker, max: 2, running: vec![WORKER_CALL], confirm: true }),
+        "pull" => Pull(Pull { poll: 1, worker, max: 2, running: vec![WORKER_CALL], confirm: true, feeds_stream: false }),
         "withdraw" => Withdraw(1, worker),
-        "hand" => Hand { poll: 1, calls: vec![worker_call()], cancelled: vec![WORKER_CALL], heads: Vec::new() },
+        "hand" => Hand { poll: 1, calls: vec![worker_call()], cancelled: vec![WORKER_CALL], heads: Vec::new(), broadcasts: Vec::new() },
         "hand-http" => Hand {
+            broadcasts: Vec::new(),
             poll: 1, calls: vec![worker_call()], cancelled: Vec::new(),
             heads: vec![(WORKER_CALL, request_head())],
         },
@@ -260,8 +259,6 @@ fn session_requests() -> Samples<SessionRequest> {
     let listing =
         quorate_types::queue::Listing { namespace: "team".into(), cursor: None, limit: 6 };
     let drops = vec![EventDrop { seq: 3, ranges: vec![[1, 2]] }];
-    let query =
-        |stream| EventQuery { stream, turn: Some(task()), after: 7, waits: true, consistency };
     variants!(SessionRequest;
         "search" => Search(listing.clone(), None, "ann".into(), consistency),
         "current" => Current(session_id(), Consistency::Stale),
@@ -281,8 +278,6 @@ fn session_requests() -> Samples<SessionRequest> {
         "configure" => Configure(session_id(), SESSION_SETTINGS),
         "remove" => Remove { session: session_id(), force: true },
         "publish" => Publish(Publication { task: task(), token: TOKEN, events: new_events(), drops }),
-        "events" => Events(query(StreamId::Session(session_id()))),
-        "task-events" => Events(query(StreamId::Task(task()))),
         "deliver" => Deliver(quorate_types::GroupId(1), delivery()),
     )
 }
@@ -332,6 +327,7 @@ fn workflow_requests() -> Samples<WorkflowRequest> {
         "tree" => Tree { task: task(), limit: 6, consistency },
         "fields" => Fields(vec![task()]),
         "retry-paused" => RetryPaused(TaskSelector::Id(task())),
+        "cancel-and-compensate" => CancelAndCompensate(TaskSelector::Id(task())),
         "roots" => Roots(TaskQuery::default(), consistency),
         "search" => Search(TaskQuery::default().into(), consistency),
         "write-with-notes" => Write(noted_write()),
@@ -395,8 +391,8 @@ fn queue_page() -> QueueInfoPage {
     QueueInfoPage::new(vec![queue], Some("nightly".into()), true)
 }
 
-fn schedule_page() -> ScheduleInfoPage {
-    let schedule = ScheduleInfo {
+fn schedule_page() -> SchedulePage {
+    let schedule = ScheduleView {
         counts_lost: false,
         namespace: "team".into(),
         name: "nightly".into(),
@@ -412,7 +408,7 @@ fn schedule_page() -> ScheduleInfoPage {
         last_missed: Some(quorate_types::Time(1)),
         overlap: quorate_types::schedule::Overlap::Allow,
     };
-    ScheduleInfoPage { schedules: vec![schedule], cursor: Some("nightly".into()), stale: true }
+    SchedulePage { schedules: vec![schedule], cursor: Some("nightly".into()), stale: true }
 }
 
 fn requests() -> Samples<Request> {
@@ -436,7 +432,7 @@ fn requests() -> Samples<Request> {
         "deregister" => Deregister(AGENT, INCARNATION),
         "retire" => Retire { agent: AGENT, incarnation: INCARNATION, reason: "why".into() },
         "set-capabilities" => SetCapabilities {
-            agent: AGENT, incarnation: INCARNATION, capabilities: capabilities(),
+            agent: AGENT, incarnation: INCARNATION, capabilities: capabilities(), version: None,
         },
         "note-denied" => AuditDenial { subject: "fewest".into(), reason: "why".into() },
         "progress" => Progress(task()),
@@ -460,6 +456,7 @@ fn requests() -> Samples<Request> {
         "kv-keepalive" => KeepAlive(lease()),
         "read-barrier" => ReadBarrier(vec![GROUP]),
         "erase" => Erase(GROUP, quorate_types::service::Erasure::Responses(Vec::new())),
+        "change-blob-rights" => ChangeBlobRights(GROUP, quorate_types::service::BlobRightsChange::Forget(Vec::new())),
         "apply-policy" => ApplyPolicy {
             slot: slot(),
             name: "fewest".into(),
@@ -586,7 +583,7 @@ fn lease_view() -> LeaseView {
     }
 }
 
-fn task_view() -> TaskInfo {
+fn task_view() -> TaskView {
     let attestation = Attestation {
         witness: WITNESS,
         agent: AGENT,
@@ -595,7 +592,7 @@ fn task_view() -> TaskInfo {
         result: Digest([0xd2; 32]),
         signature: SIGNATURE,
     };
-    TaskInfo {
+    TaskView {
         id: task(),
         spec: task_spec(),
         state: TaskState::Completed,
@@ -631,7 +628,7 @@ fn skipped_tasks() -> SkippedTasks {
     skipped
 }
 
-fn task_page() -> TaskInfoPage {
+fn task_page() -> TaskPage {
     let states = variants!(TaskState;
         "queued" => Queued,
         "leased" => Leased,
@@ -641,7 +638,7 @@ fn task_page() -> TaskInfoPage {
         "cancelled" => Cancelled,
     );
     let counts = all(states).into_iter().zip(1..).collect();
-    TaskInfoPage { tasks: vec![task_view()], cursor: Some("cursor".into()), counts, stale: true }
+    TaskPage { tasks: vec![task_view()], cursor: Some("cursor".into()), counts, stale: true }
 }
 
 fn why() -> RoutingHistory {
@@ -698,6 +695,9 @@ fn node_facts() -> doctor::NodeFacts {
         full: Vec::new(),
         paused_runs: Vec::new(),
         stores: Vec::new(),
+        uneven_quotas: Vec::new(),
+        dead_letters: Vec::new(),
+        transcripts: Vec::new(),
     };
     doctor::NodeFacts {
         node: NODE,
@@ -841,12 +841,12 @@ fn replies() -> Samples<Reply> {
         "registered" => Registered(AGENT, INCARNATION),
         "progress" => Progress(Some(Progress { done_ppm: 500_000, note: "half".into() })),
         "agents" => Agents(vec![agent]),
-        "leases" => Leases(vec![LeasedTask {
+        "leases" => Leases(vec![LeaseGrant {
             lease: lease_view(), spec: task_spec(), state: None, journal: None,
         }]),
-        "work" => Work(PolledWork {
+        "work" => Work(Work {
             leases: Vec::new(), calls: vec![worker_call()], cancelled: vec![WORKER_CALL],
-            heads: Vec::new(),
+            heads: Vec::new(), broadcasts: Vec::new(),
         }),
         "detailed-decisions" => DetailedDecisions(routing_decisions().into_iter().map(Into::into).collect()),
         "agent-routing" => AgentRouting([(AGENT, Default::default())].into()),
@@ -855,7 +855,6 @@ fn replies() -> Samples<Reply> {
         "session-ticket" => SessionTicket(ticket::SessionTicket::encode(b"signed", Time(5))),
         "session-state" => SessionState(Default::default()),
         "events-published" => EventsPublished(EventsPublished { next: 1, stored_outside_steps: 2 }),
-        "task-events" => TaskEvents(task_events()),
         "body" => Body("hello".into()),
         "reported" => Reported(vec![Ok(()), Err(error())]),
         "renewed" => Renewed(10_000),
@@ -901,7 +900,6 @@ fn replies() -> Samples<Reply> {
         "checked-component" => CheckedComponent(quorate_types::deployment::CheckedComponent::new(
             "crier".into(), vec!["cry".to_owned()].into(),
         )),
-        "output" => Output(Some((2, output_part()))),
         "done" => Done,
         "recorded" => Recorded(Some("answer".into())),
         "explanation" => Explanation(Box::new(explanation)),
@@ -927,7 +925,6 @@ fn control_frames_match_frozen_samples() {
         "barrier" => Barrier,
         "stopping" => Stopping(INCARNATION),
         "unused-blobs" => Unused(vec![DIGEST]),
-        "leave" => Leave,
         "reserve-keys" => ReserveKeys {
             request: 7, shard: quorate_types::GroupId(2), keys: vec![(1, key)],
         },
@@ -963,6 +960,7 @@ fn control_frames_match_frozen_samples() {
     );
     let left_ms = all(timers).into_iter().map(|timer| (timer, 1_500)).collect();
     let disk = crate::DiskHealth { full: true, slow: false, hung: false };
+    let space = Some(doctor::DiskSpace { free: 5, size: 9 });
     let mut frames = variants!(ControlFrame;
         "request" => Request { id: 1, group: None, operation: Operation::Barrier, timeout_ms: 500 },
         "response" => Response { id: 1, result: Err(OperationError::NotLeader(None)) },
@@ -972,7 +970,8 @@ fn control_frames_match_frozen_samples() {
             agent: AGENT, incarnation: INCARNATION, open: 2, as_of: vec![(GROUP, INDEX)],
         },
         "vitals-probe" => Vitals(VitalsFrame::Probe { sent: TIME, disk }),
-        "vitals-answer" => Vitals(VitalsFrame::Answer { sent: TIME, wall: TIME, disk }),
+        "vitals-answer" => Vitals(VitalsFrame::Answer { sent: TIME, wall: TIME, disk, space: None }),
+        "vitals-answer-with-space" => Vitals(VitalsFrame::Answer { sent: TIME, wall: TIME, disk, space }),
         "revocation-have" => Revocation(RevocationFrame::Have(INDEX)),
         "revocation-list" => Revocation(RevocationFrame::List(Box::new(SignedRevocation::new(
             ValidTokens { revoked_at: INDEX, hashes: [DIGEST].into() }, NODE, &super::signer(NODE),

@@ -1,8 +1,7 @@
 //! Results of work that are oversized, late, deferred or rejected for overload.
 
 use quorate_types::limits::{INLINE_BYTES_MAX, REASON_BYTES_MAX};
-
-use quorate_types::worker::FEATURE_LEVEL_HANDLERS;
+use quorate_types::workflow::{EntryContent, JournalWrite, NewEntry};
 
 use super::*;
 use crate::frame::{CallFrame, CallUpdate};
@@ -80,9 +79,9 @@ impl Harness {
 
 #[test]
 fn deferred_task_gives_up_its_lease_without_a_failure() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_HANDLERS, &["echo"]);
+    let mut env = Harness::with_agents(&["echo"]);
     let timeouts = Timeouts { run_ms: Some(1_000), ..Timeouts::default() };
-    let task = env.submit_spec(TaskDefinition { timeouts, ..task("echo") });
+    let task = env.submit_spec(TaskSpec { timeouts, ..task("echo") });
 
     env.finish_last(unavailable(30_000));
     env.advance(Duration::from_secs(29));
@@ -97,9 +96,9 @@ fn deferred_task_gives_up_its_lease_without_a_failure() {
 }
 
 #[test]
-fn deferred_task_keeps_its_lease_in_an_older_cluster() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_HANDLERS - 1, &["echo"]);
-    let task = env.submit("echo");
+fn deferred_task_that_compares_results_keeps_its_lease() {
+    let mut env = Harness::with_agents(&["echo"]);
+    let task = env.submit_spec(TaskSpec { deterministic: true, liars_max: 1, ..task("echo") });
     for _time in 0..5 {
         env.finish_last(unavailable(30_000));
         env.advance(Duration::from_millis(29_990));
@@ -108,15 +107,15 @@ fn deferred_task_keeps_its_lease_in_an_older_cluster() {
         let attempts: Vec<u32> = env.work.iter().map(|(_work, order)| order.attempt).collect();
         assert_eq!(attempts, [1]);
     }
-    env.finish_last(Ok(Payload::default()));
-    assert_eq!(env.state(task), TaskState::Completed);
+    assert_eq!(env.state(task), TaskState::Leased);
 }
 
 #[test]
 fn deferral_under_a_lease_ends_at_the_run_timeout() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_HANDLERS - 1, &["echo"]);
+    let mut env = Harness::with_agents(&["echo"]);
     let timeouts = Timeouts { run_ms: Some(1_000), ..Timeouts::default() };
-    let task = env.submit_spec(TaskDefinition { timeouts, ..task("echo") });
+    let task =
+        env.submit_spec(TaskSpec { timeouts, deterministic: true, liars_max: 1, ..task("echo") });
     env.finish_last(unavailable(30_000));
     env.advance(Duration::from_millis(900));
     assert_eq!(env.state(task), TaskState::Leased);
@@ -195,7 +194,8 @@ fn work_aborted_by_overload_is_retried_without_failure() {
     assert_eq!((view.attempts, view.failures, env.work.len()), (2, 0, 1));
 
     env.finish_last(Ok(Payload::default()));
-    env.feed(Input::Call { id: CallId(1), spec: Box::new(call("echo")) });
+    let once = CallSpec { idempotent: false, ..call("echo") };
+    env.feed(Input::Call { id: CallId(1), spec: Box::new(once) });
     env.finish_last(Err(cut_short()));
     assert!(matches!(env.events[..], [Err(RequestError::Agent(_))]) && env.work.is_empty());
 }
@@ -205,7 +205,7 @@ fn run_timeout_starts_when_agent_starts() {
     let mut env = Harness::with_agents(&["echo"]);
     env.queue_work = true;
     let timeouts = Timeouts { run_ms: Some(1_000), ..Timeouts::default() };
-    let task = env.submit_spec(TaskDefinition { timeouts, ..task("echo") });
+    let task = env.submit_spec(TaskSpec { timeouts, ..task("echo") });
     env.advance(Duration::from_secs(5));
     let (work, _order) = env.work[0].clone();
     env.feed(Input::WorkUpdate(work, AgentUpdate::Started));
@@ -223,15 +223,46 @@ fn hosted_agent_loses_task_at_start_timeout() {
     env.advance(Duration::from_millis(2_900));
     assert_eq!(env.state(waits), TaskState::Leased);
     env.advance(Duration::from_millis(200));
+    assert_eq!(env.state(waits), TaskState::Retrying);
+    env.advance(2 * SECOND);
     let view = env.ledger().task(waits).expect("a record");
     assert_eq!((view.attempts, view.failures), (2, 0), "another attempt, and no failure");
+}
+
+#[test]
+fn default_run_timeout_starts_again_at_each_step() {
+    let mut env = Harness::with_agents(&["echo"]);
+    let timeouts = Timeouts { run_ms: Some(600_000), ..Timeouts::default() };
+    let tasks = [env.submit_spec(TaskSpec { timeouts, ..task("echo") }), env.submit("echo")];
+    env.advance(Duration::from_secs(400));
+
+    for task in tasks {
+        let token = env.ledger().lease(task).expect("a lease").token;
+        let step = EntryContent::Step { result: Ok(Payload::default()), took_ms: 0 };
+        env.ask(op::write_journal(JournalWrite {
+            task,
+            token,
+            after: 0,
+            entries: vec![NewEntry::new("first".to_owned(), step)],
+            handled: Vec::new(),
+            events: Vec::new(),
+            suspend: None,
+        }));
+    }
+
+    let failures =
+        |env: &Harness| tasks.map(|task| env.ledger().task(task).expect("there").failures);
+    env.advance(Duration::from_secs(590));
+    assert_eq!(failures(&env), [1, 0], "a limit that the task has set stays");
+    env.advance(Duration::from_secs(20));
+    assert_eq!(failures(&env)[1], 1);
 }
 
 #[test]
 fn run_timeout_defaults_to_ten_minutes() {
     let mut env = Harness::with_agents(&["echo"]);
     let timeouts = Timeouts { run_ms: Some(3_600_000), ..Timeouts::default() };
-    let long = env.submit_spec(TaskDefinition { timeouts, ..task("echo") });
+    let long = env.submit_spec(TaskSpec { timeouts, ..task("echo") });
     let silent = env.submit("echo");
     env.advance(Duration::from_secs(590));
     let failures =

@@ -3,16 +3,15 @@
 use quorate_ledger::CommandKind;
 use quorate_types::Retry;
 use quorate_types::agent::AgentStatus;
-use quorate_types::feature_level::FEATURE_LEVEL_CLOCK_CORRECTION;
 use quorate_types::service::WorkflowRequest;
 use quorate_types::view::LeaseView;
-use quorate_types::worker::{Deferral, FEATURE_LEVEL_HANDLERS, WorkPoll, WorkerRequest};
+use quorate_types::worker::{Deferral, WorkPoll, WorkerRequest};
 use quorate_types::workflow::GraphTask;
 
 use super::*;
 
-fn cluster(level: u32) -> (Harness, Worker) {
-    let mut env = Harness::at_level(level, &[]);
+fn cluster() -> (Harness, Worker) {
+    let mut env = Harness::with_agents(&[]);
     let worker = env.register("echo");
     (env, worker)
 }
@@ -29,10 +28,10 @@ fn defer(LeaseView { task, token, .. }: &LeaseView, delay_ms: u64) -> Request {
 
 #[test]
 fn deferrals_use_no_attempt_and_do_not_eject_the_worker() {
-    let (mut env, worker) = cluster(FEATURE_LEVEL_HANDLERS);
+    let (mut env, worker) = cluster();
     env.register_as("idle", &["echo"], None);
     let retry = Retry { attempts_max: 1, ..Retry::default() };
-    let id = env.submit_spec(TaskDefinition { retry, ..task("echo") });
+    let id = env.submit_spec(TaskSpec { retry, ..task("echo") });
     for attempt in 1..=40 {
         let held = lease(&mut env, worker);
         assert_eq!(held.attempt, attempt);
@@ -57,7 +56,7 @@ fn deferrals_use_no_attempt_and_do_not_eject_the_worker() {
 
 #[test]
 fn deferred_task_frees_its_slot_and_waits_for_its_delay() {
-    let (mut env, worker) = cluster(FEATURE_LEVEL_HANDLERS);
+    let (mut env, worker) = cluster();
     let (first, second) = (env.submit("echo"), env.submit("echo"));
     let held = lease(&mut env, worker);
     env.reply(defer(&held, 2_000));
@@ -75,9 +74,9 @@ fn deferred_task_frees_its_slot_and_waits_for_its_delay() {
 
 #[test]
 fn deadline_ends_a_deferred_task() {
-    let (mut env, worker) = cluster(FEATURE_LEVEL_HANDLERS);
+    let (mut env, worker) = cluster();
     let deadline = Some(env.now().wall + 5 * SECOND);
-    let id = env.submit_spec(TaskDefinition { deadline, ..task("echo") });
+    let id = env.submit_spec(TaskSpec { deadline, ..task("echo") });
     let held = lease(&mut env, worker);
     env.reply(defer(&held, 3_600_000));
     env.advance(7 * SECOND);
@@ -85,19 +84,17 @@ fn deadline_ends_a_deferred_task() {
 }
 
 #[test]
-fn deferral_needs_the_lease_and_the_feature_level() {
-    let (mut env, worker) = cluster(FEATURE_LEVEL_HANDLERS - 1);
+fn deferral_needs_the_lease() {
+    let (mut env, worker) = cluster();
     let id = env.submit("echo");
     let held = lease(&mut env, worker);
-    assert!(env.error(defer(&held, 0)).to_string().contains("requires a higher feature level"));
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_HANDLERS));
     env.reply(Request::Fail(id, held.token, "broken".to_owned(), true));
     assert!(matches!(env.error(defer(&held, 0)), RequestError::Conflict(_)));
 }
 
 #[test]
 fn poll_that_wants_no_lease_gets_none() {
-    let (mut env, worker) = cluster(FEATURE_LEVEL_HANDLERS);
+    let (mut env, worker) = cluster();
     let id = env.submit("echo");
     let poll = WorkPoll { max_leases: Some(0), ..WorkPoll::new(worker.0, worker.1, 1, 1_000) };
     let poll = env.request(Request::Worker(WorkerRequest::Poll(poll)));
@@ -107,20 +104,15 @@ fn poll_that_wants_no_lease_gets_none() {
 }
 
 #[test]
-fn delayed_graph_is_logged_as_timed_only_from_its_level() {
-    let logged_at = |level| {
-        let mut env = Harness::at_level(level, &[]);
-        let submission = Submission { delay_ms: 1, ..Submission::new(task("echo"), (1, 1, 1)) };
-        let only = GraphTask { name: "only".to_owned(), after: Vec::new(), submission };
+fn delayed_graph_is_logged_as_timed() {
+    let mut env = Harness::with_agents(&[]);
+    let submission = Submission { delay_ms: 1, ..Submission::new(task("echo"), (1, 1, 1)) };
+    let only = GraphTask { name: "only".to_owned(), after: Vec::new(), submission };
 
-        env.held = Some(Vec::new());
-        env.request(Request::Workflow(WorkflowRequest::SubmitGraph(vec![only])));
-        let Some([Effect::Propose(_ticket, _group, entry)]) = env.held.as_deref() else {
-            panic!("expected one proposal, not {:?}", env.held);
-        };
-        CommandKind::of(entry)
+    env.held = Some(Vec::new());
+    env.request(Request::Workflow(WorkflowRequest::SubmitGraph(vec![only])));
+    let Some([Effect::Propose(_ticket, _group, entry)]) = env.held.as_deref() else {
+        panic!("expected one proposal, not {:?}", env.held);
     };
-
-    assert_eq!(logged_at(FEATURE_LEVEL_CLOCK_CORRECTION - 1), Some(CommandKind::SubmitGraph));
-    assert_eq!(logged_at(FEATURE_LEVEL_CLOCK_CORRECTION), Some(CommandKind::SubmitTimedGraph));
+    assert_eq!(CommandKind::of(entry), Some(CommandKind::SubmitTimedGraph));
 }

@@ -1,6 +1,5 @@
 //! Deployments on one node: starting, upgrading and stopping replicas beside other agents.
 
-use quorate_ledger::{FEATURE_LEVEL_SUPPORTED, FEATURE_LEVEL_WORKERS};
 use quorate_types::deployment::{
     DeploymentName, DeploymentRequest, DeploymentSpec, DeploymentState, DeploymentView, Replicas,
 };
@@ -25,7 +24,7 @@ fn count(replicas: u32) -> DeploymentSpec {
 
 /// A node with the configured agent `echo`.
 fn node() -> Harness {
-    let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &["echo"]);
+    let mut env = Harness::with_agents(&["echo"]);
     env.group(&[1], &[]);
     env
 }
@@ -91,17 +90,54 @@ fn replicas_come_and_go_without_disturbing_other_work() {
 }
 
 #[test]
-fn work_that_outlasts_the_grace_period_is_requeued() {
+fn running_task_finishes_once_whatever_changes_its_deployment() {
+    let with = |change: fn(&mut DeploymentSpec)| {
+        let mut spec = count(1);
+        change(&mut spec);
+        deploy(spec)
+    };
+    let changes = [
+        with(|spec| spec.slots = 3),
+        with(|spec| spec.swarms = ["town".to_owned()].into()),
+        with(|spec| spec.standby_for = Some("echo-agent".to_owned())),
+        Request::Deployment(DeploymentRequest::Scale(id(), Replicas::Count(0))),
+        Request::Deployment(DeploymentRequest::Undeploy(id())),
+    ];
+
+    for change in changes {
+        let mut env = node();
+        env.change(deploy(count(1)));
+        let task = env.submit("cry");
+        let (work, _order) = env.work[0].clone();
+
+        env.change(change.clone());
+        env.advance(500 * SECOND);
+        assert_eq!(Vec::from_iter(env.work.iter().map(|it| it.0)), [work], "{change:?}");
+
+        env.finish_all(&Ok(Payload::default()));
+        env.advance(2 * SECOND);
+        let view = env.ledger().task(task).expect("a task");
+        assert_eq!((view.state, view.attempts), (TaskState::Completed, 1), "{change:?}");
+        let state = env.ledger().deployment_view(&id()).map(|view| view.state);
+        assert!(state.is_none_or(|it| it == DeploymentState::Running), "{change:?}: {state:?}");
+    }
+}
+
+#[test]
+fn replica_becomes_a_standby_once_its_call_has_ended() {
     let mut env = node();
     env.change(deploy(count(1)));
-    let task = env.submit("cry");
-    env.scale(0);
-    env.advance(31 * SECOND);
-    assert!(env.work.is_empty() && env.deployed().replicas.is_empty());
-    env.scale(1);
-    env.advance(10 * SECOND);
+    let spec = CallSpec { deadline_ms: 60_000, ..call("cry") };
+    env.feed(Input::Call { id: CallId(1), spec: Box::new(spec) });
+
+    let mut standby = count(1);
+    standby.standby_for = Some("echo-agent".to_owned());
+    env.change(deploy(standby));
+    assert_eq!(env.live_agents(), agents(&[("echo-agent", 1), ("cry.1", 1)]));
+
     env.finish_all(&Ok(Payload::default()));
-    assert_eq!(env.state(task), TaskState::Completed);
+    env.advance(SECOND);
+    assert!(env.ledger().agent_named("default", "cry.1").expect("registered").is_standby());
 }
 
 #[test]
@@ -122,6 +158,7 @@ fn upgrade_and_new_settings_apply_in_place() {
     env.change(deploy(spec));
     let replica = env.ledger().agent_named("default", "cry.1").expect("registered");
     assert_eq!((replica.spec.slots, replica.options.swarms.len()), (3, 1));
+    assert_eq!(replica.incarnation, Incarnation(1));
     assert_eq!(env.deployed().state, DeploymentState::Running);
 }
 
@@ -175,12 +212,7 @@ fn replica_returns_after_removal_or_fencing() {
 
 #[test]
 fn rejected_deployment_is_not_recorded_and_a_denial_is_audited() {
-    let mut env = Harness::with_failure_handling(&[]);
-    assert!(env.error(deploy(count(1))).to_string().contains("higher feature level"));
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_WORKERS));
-    let mut swarming = count(1);
-    swarming.swarms.insert("town".to_owned());
-    assert!(env.error(deploy(swarming)).to_string().contains("higher feature level"));
+    let mut env = Harness::with_agents(&[]);
     env.prepare_error = Some(PreparationError::NotReady("no such export".to_owned()));
     assert!(matches!(env.error(deploy(count(1))), RequestError::Invalid(_)));
     env.prepare_error = Some(PreparationError::Denied("unsigned".to_owned()));
@@ -205,7 +237,6 @@ fn configured_agent_waits_for_its_release() {
     let (key, version) = (PublisherKey::new([7; 32]), Version([1, 2, 0]));
     env.kernel.state.config.agents[0].release = Some(version);
     env.lead(true);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SUPPORTED));
     env.advance(SECOND);
     assert_eq!(env.live_agents(), []);
     let (name, digest) = ("echo".to_owned(), Digest::of(b"release"));

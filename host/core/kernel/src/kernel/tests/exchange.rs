@@ -1,6 +1,5 @@
 //! Several results of an external worker in one request and one log entry.
 
-use quorate_ledger::FEATURE_LEVEL_WORKERS;
 use quorate_types::Token;
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::worker::{AttemptEnd, WorkerRequest};
@@ -14,7 +13,7 @@ fn finish(namespace: Option<&str>, attempts: &[AttemptEnd]) -> Request {
 
 #[test]
 fn results_share_one_entry_and_each_has_its_own_answer() {
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::with_agents(&[]);
     let (agent, incarnation) = env.register("echo");
     let tasks = [(); 4].map(|()| env.submit("echo"));
     let poll = env.request(Request::Take { agent, incarnation, max: 4, wait_ms: 0, holding: None });
@@ -30,9 +29,6 @@ fn results_share_one_entry_and_each_has_its_own_answer() {
         end(2, failure(true)),
         end(3, failure(false)),
     ];
-    let error = env.error(finish(None, &attempts));
-    assert!(error.to_string().contains("feature level"), "{error}");
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_WORKERS));
 
     let Reply::Reported(foreign) = env.reply(finish(Some("other"), &attempts)) else { panic!() };
     assert!(foreign.iter().all(|one| matches!(one, Err(RequestError::NotFound(_)))), "{foreign:?}");

@@ -129,7 +129,7 @@ fn run_timeout_applies_despite_heartbeats() {
     let worker = env.register("echo");
     let poll = env.take(worker, 1_000);
     let timeouts = Timeouts { run_ms: Some(3_000), ..Timeouts::default() };
-    let task = env.submit_spec(TaskDefinition { timeouts, ..task("echo") });
+    let task = env.submit_spec(TaskSpec { timeouts, ..task("echo") });
     let first = env.leases(poll).remove(0).lease.token;
     for _ in 0..2 {
         env.advance(Duration::from_secs(1));
@@ -137,7 +137,7 @@ fn run_timeout_applies_despite_heartbeats() {
     }
     assert_eq!(env.state(task), TaskState::Leased);
     env.advance(Duration::from_millis(1_100));
-    assert_eq!(env.state(task), TaskState::Queued, "heartbeats do not lengthen a run");
+    assert_eq!(env.state(task), TaskState::Retrying, "heartbeats do not lengthen a run");
     let late = env.request(Request::Complete(task, first, Payload::default()));
     assert!(matches!(env.response(late), Some(Err(RequestError::Conflict(_)))));
     let view = env.ledger().task(task).expect("a record");

@@ -1,6 +1,5 @@
 //! Rollouts in the failure slot, and the policy's effect on calls.
 
-use quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING;
 use quorate_types::rollout::{RolloutEvent, Stage};
 use quorate_types::view::PolicyView;
 
@@ -10,7 +9,6 @@ use crate::io::WorkFailure;
 fn node() -> Harness {
     let mut env = Harness::with_agents(&["echo"]);
     env.use_source(FakeSource::default());
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_FAILURE_HANDLING));
     env
 }
 
@@ -46,12 +44,7 @@ fn is_retried(env: &mut Harness) -> bool {
 }
 
 #[test]
-fn failure_slot_and_retries_of_agent_errors_wait_for_their_feature_level() {
-    let mut env = Harness::with_agents(&["echo"]);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_FAILURE_HANDLING - 1));
-    let refused = offer(&mut env, "fixed-retry", Plan::default());
-    assert!(matches!(&refused, Err(RequestError::Conflict(why)) if why.contains("feature-level")));
-    assert!(!is_retried(&mut env));
+fn default_policy_retries_an_agents_error() {
     assert!(is_retried(&mut node()));
 }
 

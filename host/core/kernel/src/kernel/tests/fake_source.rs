@@ -7,10 +7,11 @@ use quorate_policy::failure::{Action, Failure, FailurePolicy, HeartbeatStats, Su
 use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
 
 use super::routing_inputs::ShortQueue;
+use super::weights::ByWeight;
 use super::*;
 
 /// Native policies, of which `bad` always falls back, `absent` is never loaded, and `quitter` never
-/// retries. `short-queue` is [`ShortQueue`].
+/// retries. `short-queue` is [`ShortQueue`], and `by-weight` is [`ByWeight`].
 #[derive(Default)]
 pub(super) struct FakeSource {
     /// Whether no component is ever loaded.
@@ -44,6 +45,9 @@ impl PolicySource for FakeSource {
     fn open(&self, of: &PolicyRef, seed: u64, state: Option<&Snapshot>) -> Box<dyn GuardedPolicy> {
         if of.name == "short-queue" {
             return Box::new(ShortQueue::new());
+        }
+        if of.name == "by-weight" {
+            return Box::new(ByWeight::new());
         }
         let mut native = if self.rotates {
             NativeSource.open(&named("round-robin", ""), seed, None)

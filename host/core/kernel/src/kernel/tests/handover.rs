@@ -1,6 +1,5 @@
 //! The time left on leases across changes of leader.
 
-use quorate_ledger::FEATURE_LEVEL_IDEMPOTENCY;
 use quorate_types::kv::{KvOperation, KvRequest, LeaseId, OperationResult};
 use quorate_types::member::{MemberRequest, NewLeader};
 
@@ -18,10 +17,9 @@ struct Leases {
 }
 
 impl Leases {
-    fn at_level(level: u32) -> Self {
+    fn new() -> Self {
         let mut env = Harness::with_members(&[], &[NODE, PEER]);
         env.lead(true);
-        env.apply(SystemCommand::RaiseFeatureLevel(level));
         env.feed(Input::Network(NetworkEvent::PeerUp(PEER)));
         env.feed(Input::GroupMembers { group: GROUP, voters: vec![NODE, PEER], learners: vec![] });
         let (worker, task) = (env.register("echo"), env.submit("echo"));
@@ -67,7 +65,7 @@ impl Leases {
 #[test]
 fn planned_transfer_carries_the_time_left() {
     for arrives_first in [true, false] {
-        let mut leases = Leases::at_level(FEATURE_LEVEL_IDEMPOTENCY);
+        let mut leases = Leases::new();
         leases.transfer();
         let frames = leases.step_down();
         if arrives_first {
@@ -84,7 +82,7 @@ fn planned_transfer_carries_the_time_left() {
 
 #[test]
 fn shutdown_carries_the_time_left() {
-    let mut leases = Leases::at_level(FEATURE_LEVEL_IDEMPOTENCY);
+    let mut leases = Leases::new();
     leases.env.kernel.stop(leases.env.now());
     leases.env.run_effects();
     let frames = leases.step_down();
@@ -95,7 +93,7 @@ fn shutdown_carries_the_time_left() {
 
 #[test]
 fn late_times_do_not_undo_a_renewal() {
-    let mut leases = Leases::at_level(FEATURE_LEVEL_IDEMPOTENCY);
+    let mut leases = Leases::new();
     leases.transfer();
     let frames = leases.step_down();
     leases.step_up(2);
@@ -107,7 +105,7 @@ fn late_times_do_not_undo_a_renewal() {
 
 #[test]
 fn times_of_an_earlier_leader_are_ignored() {
-    let mut leases = Leases::at_level(FEATURE_LEVEL_IDEMPOTENCY);
+    let mut leases = Leases::new();
     leases.transfer();
     let frames = leases.step_down();
     leases.receive(&frames);
@@ -116,9 +114,6 @@ fn times_of_an_earlier_leader_are_ignored() {
 }
 
 #[test]
-fn nothing_is_carried_after_an_election_or_below_the_feature_level() {
-    assert!(Leases::at_level(FEATURE_LEVEL_IDEMPOTENCY).step_down().is_empty());
-    let mut old = Leases::at_level(FEATURE_LEVEL_IDEMPOTENCY - 1);
-    old.transfer();
-    assert!(old.step_down().is_empty());
+fn nothing_is_carried_after_an_election() {
+    assert!(Leases::new().step_down().is_empty());
 }

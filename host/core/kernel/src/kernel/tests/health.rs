@@ -1,5 +1,6 @@
 //! Node and partition events, readiness, and the leader that a node reports.
 
+use quorate_ledger::NodeUp;
 use quorate_membership::Config;
 use quorate_types::DisconnectReason;
 use quorate_types::health::ClusterEventKind;
@@ -136,7 +137,6 @@ fn policy_moves_suspicion_only_within_the_guard_rails() {
     for (silence_ms, down_after) in [(0, 2), (6_000, 6), (600_000, 30)] {
         let mut env = Harness::with_members(&[], &ids(&[1, 2]));
         env.lead(true);
-        env.apply(SystemCommand::RaiseFeatureLevel(quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING));
         let mut request = apply_policy("failure", "fixed-retry", Plan::default(), true);
         if let Request::ApplyPolicy { config, .. } = &mut request {
             *config = format!(r#"{{"silence-ms": {silence_ms}}}"#);
@@ -197,26 +197,38 @@ fn gossip_records_of_retired_agents_are_swept() {
 }
 
 #[test]
-fn follower_of_a_new_cluster_is_ready_once_the_level_is_raised_or_the_grace_period_ends() {
-    for is_raised in [true, false] {
-        let mut env = follower(3);
-        env.kernel.state.config.raise_level_on_bootstrap = true;
-        assert!(env.ledger().member_list().is_seeded());
-        let reason = env.kernel.ready().expect_err("the level is still 1");
-        assert!(reason.contains("bootstrapping"), "{reason}");
-        if is_raised {
-            env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_FAILURE_HANDLING));
-        } else {
-            env.advance(4 * SECOND);
-        }
-        assert_eq!(env.kernel.ready(), Ok(()));
-    }
+fn moved_worker_leaves_the_load_sample_of_its_dead_node_behind() {
+    let (mut env, home) = (follower(3), NodeId(2));
+    env.lead(true);
+    let up = NodeUp { node: home, name: "n2".to_owned(), api: None, shards: 1, boot: 1 };
+    env.apply(SystemCommand::NodeUp(up));
+
+    let spec = AgentSpec { node_incarnation: Incarnation(1), ..worker_spec("proxy", &["llm"]) };
+    let mut registration = Registration::from(AgentSpec { node: home, ..spec });
+    registration.options.calls = true;
+    let registered = env.apply(SystemCommand::Register(registration));
+    let Outcome::Registered(agent, incarnation) = registered else { panic!("{registered:?}") };
+
+    let busy = LoadSample { in_flight: 9, load: 9, latency_us: 1, success_ppm: 1 };
+    let peer = env.peers.get_mut(&home).expect("a peer");
+    peer.publish_reading(agent, busy);
+    peer.tick(env.now);
+    let in_flight = |env: &mut Harness| {
+        env.advance(2 * SECOND);
+        env.ask(op::agent(agent, Consistency::Stale)).agent.reading.expect("a sample").in_flight
+    };
+    assert_eq!(in_flight(&mut env), 9);
+
+    env.kill_peer(2);
+    env.advance(SECOND);
+    env.reply(Request::Heartbeat(agent, incarnation, None));
+    assert_eq!(in_flight(&mut env), 0);
 }
 
 #[test]
 fn new_leader_soon_repeats_a_rejected_proposal_that_a_node_is_down() {
     let (mut env, node) = (follower(3), NodeId(2));
-    let up = quorate_ledger::NodeUp { node, name: "n2".to_owned(), api: None, shards: 1, boot: 1 };
+    let up = NodeUp { node, name: "n2".to_owned(), api: None, shards: 1, boot: 1 };
     env.apply(SystemCommand::NodeUp(up));
     env.kill_peer(2);
     env.held = Some(Vec::new());

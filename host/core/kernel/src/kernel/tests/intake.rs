@@ -1,6 +1,5 @@
 //! Submissions and the work that finishes tasks, on a log whose entries take time for each task.
 
-use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_types::EventKind;
 use quorate_types::worker::{AttemptEnd, WorkerRequest};
 
@@ -46,7 +45,7 @@ impl Shard {
         };
         let capabilities: Vec<_> = (0..kinds.max(1)).map(|nth| format!("kind-{nth}")).collect();
         let hosted: Vec<_> = capabilities[..kinds].iter().map(String::as_str).collect();
-        let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &hosted);
+        let mut env = Harness::with_agents(&hosted);
         let register = |name: &&str| {
             let spec = AgentSpec { slots: 32, ..worker_spec(name, &["kind-0"]) };
             let (agent, incarnation) = env.ask(op::register_with_options(spec.into()));
@@ -108,7 +107,7 @@ impl Shard {
             ended.map(|(_, work)| Input::WorkEnded(work, Ok(Payload::default()))).collect(),
         );
         for (worker, request) in &mut self.workers {
-            let end = |LeasedTask { lease, .. }| {
+            let end = |LeaseGrant { lease, .. }| {
                 let result = Ok(Payload::default());
                 AttemptEnd {
                     task: lease.task,

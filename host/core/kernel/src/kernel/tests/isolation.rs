@@ -1,6 +1,5 @@
 //! The capacity that a worker keeps after it has crashed.
 
-use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_types::Retry;
 use quorate_types::view::LeaseView;
 
@@ -47,7 +46,7 @@ fn waits(env: &mut Harness, task: TaskId) -> String {
 
 #[test]
 fn child_of_a_retried_task_runs_beside_it_after_one_crash() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
+    let mut env = Harness::with_agents(&[]);
     let parent = env.submit("echo");
     let worker = crash(&mut env, 1);
     assert_eq!(poll(&mut env, worker)[0].task, parent);
@@ -57,7 +56,7 @@ fn child_of_a_retried_task_runs_beside_it_after_one_crash() {
 
 #[test]
 fn one_crash_with_many_tasks_does_not_eject_the_worker() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
+    let mut env = Harness::with_agents(&[]);
     env.register_as("other", &["echo"], None);
     for _task in 0..100 {
         env.submit("echo");
@@ -71,7 +70,7 @@ fn one_crash_with_many_tasks_does_not_eject_the_worker() {
 
 #[test]
 fn isolation_ends_in_time_and_is_named_as_the_blocker() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
+    let mut env = Harness::with_agents(&[]);
     let parent = env.submit("echo");
     let worker = crash(&mut env, 2);
     assert_eq!(poll(&mut env, worker)[0].task, parent);
@@ -83,7 +82,7 @@ fn isolation_ends_in_time_and_is_named_as_the_blocker() {
 
 #[test]
 fn many_suspects_share_one_period_of_isolation() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
+    let mut env = Harness::with_agents(&[]);
     for _task in 0..100 {
         env.submit("echo");
     }
@@ -93,7 +92,7 @@ fn many_suspects_share_one_period_of_isolation() {
 
 #[test]
 fn task_behind_a_suspect_names_the_agent_that_drains_for_it() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
+    let mut env = Harness::with_agents(&[]);
     let suspect = env.submit("echo");
     let worker = crash(&mut env, 1);
     assert_eq!(poll(&mut env, worker).len(), 1);
@@ -112,9 +111,8 @@ fn task_behind_a_suspect_names_the_agent_that_drains_for_it() {
 
 #[test]
 fn only_a_task_that_ran_alone_is_dead_lettered_for_a_crash() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
-    let spec =
-        TaskDefinition { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
+    let mut env = Harness::with_agents(&[]);
+    let spec = TaskSpec { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
     let one = |nth| Submission { counts_lost: true, ..Submission::new(spec.clone(), (1, 1, nth)) };
     env.reply(Request::Submit((0..3).map(one).collect()));
     let worker = crash(&mut env, 2);

@@ -1,6 +1,5 @@
 //! Requests with idempotency keys.
 
-use quorate_ledger::FEATURE_LEVEL_IDEMPOTENCY;
 use quorate_types::idempotency::Idempotency;
 
 use super::*;
@@ -12,7 +11,7 @@ fn keyed(key: &str, request: Request) -> Request {
 
 #[test]
 fn repeated_registration_starts_one_incarnation() {
-    let mut env = Harness::with_shards(3, FEATURE_LEVEL_IDEMPOTENCY);
+    let mut env = Harness::with_shards(3);
     let register = |key| keyed(key, Request::Register(worker_spec("w", &["echo"])));
     let replies = ["k", "k", "other"].map(|key| env.reply(register(key)));
     assert_eq!(replies, [1, 1, 2].map(|nth| Reply::Registered(AgentId(1), Incarnation(nth))));
@@ -20,11 +19,9 @@ fn repeated_registration_starts_one_incarnation() {
 
 #[test]
 fn reused_key_conflicts_in_any_group() {
-    let mut env = Harness::with_shards(3, FEATURE_LEVEL_IDEMPOTENCY);
+    let mut env = Harness::with_shards(3);
     let tasks: Vec<_> = (0..12)
-        .map(|at| {
-            env.submit_spec(TaskDefinition { idempotency_key: Some(at.to_string()), ..task("a") })
-        })
+        .map(|at| env.submit_spec(TaskSpec { idempotency_key: Some(at.to_string()), ..task("a") }))
         .collect();
     assert_eq!(env.reply(keyed("k", Request::Cancel(tasks[0]))), Reply::Done);
     for task in &tasks[1..] {
@@ -36,7 +33,7 @@ fn reused_key_conflicts_in_any_group() {
 
 #[test]
 fn request_of_several_steps_gets_its_recorded_reply() {
-    let mut env = Harness::with_shards(3, FEATURE_LEVEL_IDEMPOTENCY);
+    let mut env = Harness::with_shards(3);
     let apply = |name| apply_policy("balancer", name, Plan::default(), false);
     let first = env.reply(keyed("k", apply("round-robin")));
     env.reply(apply("least-used"));
@@ -45,18 +42,8 @@ fn request_of_several_steps_gets_its_recorded_reply() {
 }
 
 #[test]
-fn key_is_dropped_below_its_feature_level() {
-    let mut env = Harness::with_shards(3, FEATURE_LEVEL_IDEMPOTENCY - 1);
-    let register = keyed("k", Request::Register(worker_spec("w", &["echo"])));
-    let replies = [(); 2].map(|()| env.reply(register.clone()));
-    assert_eq!(replies, [1, 2].map(|nth| Reply::Registered(AgentId(1), Incarnation(nth))));
-    let key = Idempotency::new("default", "k", Digest::default());
-    assert_eq!(env.reply(Request::ClaimKey(key)), Reply::Recorded(None));
-}
-
-#[test]
 fn reply_is_recorded_although_the_client_has_gone() {
-    let mut env = Harness::with_shards(3, FEATURE_LEVEL_IDEMPOTENCY);
+    let mut env = Harness::with_shards(3);
     let apply = |name| apply_policy("balancer", name, Plan::default(), false);
     env.held = Some(Vec::new());
     let abandoned = env.request(keyed("k", apply("round-robin")));

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use quorate_ledger::{Activate, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_REGISTRY, SystemCommand};
+use quorate_ledger::{Activate, Offer, SystemCommand};
+use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
 use quorate_types::plugin::{Manifest, Publisher, PublisherKey, RegistryChange};
 use quorate_types::progress::{AgentUpdate, Progress};
+use quorate_types::rollout::Plan;
 
 use super::*;
 use crate::io::{RestartRule, Supervisor, WorkFailure};
@@ -18,14 +20,16 @@ fn activate(name: &str) -> SystemCommand {
 }
 
 fn activate_in(slot: &str, name: &str) -> SystemCommand {
-    SystemCommand::ActivatePolicy(Activate {
+    let activate = Activate {
         slot: slot.to_owned(),
         name: name.to_owned(),
         digest: version(name),
         world: "quorate:agent/agent@0.1.0".to_owned(),
         config: Bytes::new(),
         rules: Default::default(),
-    })
+    };
+    let plan = Plan { soak_ms: 0, ..Plan::default() };
+    SystemCommand::OfferPolicy(Offer { activate, plan, origin: None })
 }
 
 fn crash() -> Result<Payload, WorkFailure> {
@@ -65,6 +69,27 @@ fn running_work_keeps_its_version_after_upgrade() {
     assert!(
         env.incarnations().iter().all(|(incarnation, ended)| (*incarnation, ended) == (1, &None))
     );
+}
+
+#[test]
+fn version_of_a_plugin_is_reported_only_from_its_feature_level() {
+    let mut env = Harness::with_empty_log(ShardLayout::ONE, &[("default", "echo")], &[NODE]);
+    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SAFE_RUNS - 1));
+    env.lead(true);
+    let profile = |env: &Harness| env.ledger().agent(AgentId(1)).unwrap().profile.clone();
+
+    env.apply(activate("second"));
+    env.advance(2 * SECOND);
+    assert_eq!(profile(&env), AgentProfile::default());
+
+    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SAFE_RUNS));
+    env.advance(2 * SECOND);
+    assert_eq!(profile(&env).version, Some(version("second").short()));
+    assert_eq!(profile(&env).failing, Some(BTreeSet::new()));
+
+    env.apply(activate("third"));
+    assert_eq!(profile(&env).version, Some(version("third").short()));
+    assert_eq!(env.incarnations(), [(1, None)]);
 }
 
 #[test]
@@ -121,7 +146,7 @@ fn consecutive_crashes_restart_agent() {
 fn one_task_or_caller_cannot_restart_agent() {
     let mut env = Harness::with_agents(&["echo"]);
     let retry = quorate_types::Retry { attempts_max: 10, ..quorate_types::Retry::default() };
-    let bad = env.submit_spec(TaskDefinition { retry, ..task("echo") });
+    let bad = env.submit_spec(TaskSpec { retry, ..task("echo") });
     while env.state(bad) != TaskState::DeadLetter {
         env.finish_all(&crash());
         env.advance(Duration::from_millis(100));
@@ -186,9 +211,6 @@ fn unsigned_agent_never_registers() {
     env.kernel.state.config.agents[0].signature = SignatureStatus::Missing;
     env.lead(true);
     env.advance(Duration::from_secs(10));
-    assert_eq!(env.incarnations(), [], "a low feature level does not skip the check");
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_REGISTRY));
-    env.advance(Duration::from_secs(10));
     assert_eq!(env.incarnations(), []);
     env.kernel.state.config.agents[0].signature = SignatureStatus::NotRequired;
     env.advance(Duration::from_secs(3));
@@ -208,9 +230,6 @@ fn signed_agent_registers_once_publisher_is_trusted() {
     let mut env = Harness::with_members(&[("default", "echo")], &[NODE]);
     env.kernel.state.config.agents[0].signature = SignatureStatus::Signed(Box::new(manifest));
     env.lead(true);
-    env.advance(Duration::from_secs(10));
-    assert_eq!(env.incarnations(), [], "there is no trust list yet");
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CAPABILITIES));
     env.advance(Duration::from_secs(10));
     assert_eq!(env.incarnations(), [], "the publisher is unknown");
     let audit = env.ledger().audit(10);
@@ -290,27 +309,8 @@ fn stale_timer_does_not_register_agent_twice() {
 }
 
 #[test]
-fn upgrade_changes_capabilities_by_registering_again() {
-    let mut env = Harness::with_agents(&["echo"]);
-    env.extra_capability = Some("whisper".to_owned());
-    env.apply(activate("second"));
-    assert_eq!(env.incarnations(), [(2, None)], "the agent registers again with new capabilities");
-    let whispered = env.submit("whisper");
-    let echoed = env.submit("echo");
-    assert_eq!([whispered, echoed].map(|task| env.state(task)), [TaskState::Leased; 2]);
-
-    env.extra_capability = None;
-    env.apply(activate("third"));
-    assert_eq!(env.incarnations(), [(3, None)]);
-    assert_eq!(
-        [whispered, echoed].map(|task| env.state(task)),
-        [TaskState::Queued, TaskState::Leased]
-    );
-}
-
-#[test]
 fn capability_change_keeps_incarnation_and_running_work() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_CAPABILITIES, &["echo"]);
+    let mut env = Harness::with_agents(&["echo"]);
     let echoed = env.submit("echo");
     env.extra_capability = Some("whisper".to_owned());
     env.apply(activate("second"));

@@ -3,12 +3,14 @@
 use quorate_types::Token;
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::progress::Progress;
-use quorate_types::worker::{FEATURE_LEVEL_HANDLERS, OutputPart, OutputPosition, WorkerRequest};
+use quorate_types::service::{Page, Topic};
+use quorate_types::worker::{OutputPart, OutputPosition, WorkerRequest};
 
 use super::*;
+use crate::io::SubscriptionId;
 
 fn leased() -> (Harness, (AgentId, Incarnation), (TaskId, Token)) {
-    let mut env = Harness::at_level(FEATURE_LEVEL_HANDLERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     let (worker, task) = (env.register("echo"), env.submit("echo"));
     let poll = env.take(worker, 0);
     let token = env.leases(poll)[0].lease.token;
@@ -20,12 +22,27 @@ fn write((task, token): (TaskId, Token), offset: u64, text: &str) -> Request {
     Request::Worker(WorkerRequest::TaskOutput(task, token, part))
 }
 
-fn read(task: TaskId, attempt: u32, offset: u64) -> Request {
-    Request::Worker(WorkerRequest::ReadOutput(task, OutputPosition { attempt, offset }))
+fn follow(env: &mut Harness, task: TaskId, attempt: u32, offset: u64) -> SubscriptionId {
+    env.last_id += 1;
+    let id = SubscriptionId(env.last_id);
+    let topic = Box::new(Topic::Output(task, OutputPosition { attempt, offset }));
+    env.feed(Input::Subscribe { id, topic, timeout: TIMEOUT });
+    id
 }
 
-fn output(attempt: u32, offset: u64, text: &str) -> Reply {
-    Reply::Output(Some((attempt, OutputPart { offset, bytes: text.to_owned().into() })))
+/// The pages that a reader has got so far.
+fn pages(env: &Harness, reader: SubscriptionId) -> Vec<Page> {
+    let own = env.pages.iter().filter(|(id, _page)| *id == reader);
+    own.map(|(_id, page)| page.clone().expect("no error")).collect()
+}
+
+fn read(env: &mut Harness, task: TaskId, attempt: u32, offset: u64) -> Vec<Page> {
+    let reader = follow(env, task, attempt, offset);
+    pages(env, reader)
+}
+
+fn output(attempt: u32, offset: u64, text: &str) -> Page {
+    Page::Output(attempt, OutputPart { offset, bytes: text.to_owned().into() })
 }
 
 #[test]
@@ -36,14 +53,14 @@ fn progress_and_output_reach_readers_without_the_log() {
     env.reply(Request::Worker(WorkerRequest::Progress(task, token, progress.clone())));
     assert_eq!(env.reply(Request::Progress(task)), Reply::Progress(Some(progress)));
 
-    let waiting = env.request(read(task, 0, 0));
-    assert!(env.response(waiting).is_none());
+    let waiting = follow(&mut env, task, 0, 0);
+    assert_eq!(pages(&env, waiting), []);
     env.reply(write(lease, 0, "one "));
-    assert_eq!(env.response(waiting), Some(Ok(output(1, 0, "one "))));
+    assert_eq!(pages(&env, waiting), [output(1, 0, "one ")]);
     for (offset, text) in [(0, "one "), (0, "one two "), (8, "three")] {
         env.reply(write(lease, offset, text));
     }
-    assert_eq!(env.reply(read(task, 1, 4)), output(1, 4, "two three"));
+    assert_eq!(read(&mut env, task, 1, 4), [output(1, 4, "two three")]);
     assert_eq!(env.index(GroupId::SYSTEM), before);
 }
 
@@ -59,7 +76,7 @@ fn next_attempt_starts_over_and_the_old_lease_writes_nothing() {
     assert_eq!(env.reply(Request::Progress(task)), Reply::Progress(None));
     assert!(matches!(env.error(write(old, 5, "late")), RequestError::Conflict(_)));
     env.reply(write(new, 0, "second"));
-    assert_eq!(env.reply(read(task, 1, 5)), output(2, 0, "second"));
+    assert_eq!(read(&mut env, task, 1, 5), [output(2, 0, "second")]);
 }
 
 #[test]
@@ -67,13 +84,13 @@ fn reader_behind_the_kept_output_gets_nothing_rather_than_a_gap() {
     let (mut env, _worker, lease @ (task, _token)) = leased();
     env.reply(write(lease, 0, &"x".repeat(CALL_BYTES_MAX)));
     env.reply(write(lease, 1 << 20, "end"));
-    assert_eq!(env.reply(read(task, 1, (1 << 20) - 1)), output(1, (1 << 20) - 1, "xend"));
-    let behind = env.request(read(task, 1, 2));
+    assert_eq!(read(&mut env, task, 1, (1 << 20) - 1), [output(1, (1 << 20) - 1, "xend")]);
+    let behind = follow(&mut env, task, 1, 2);
     env.advance(SECOND);
-    assert_eq!(env.response(behind), Some(Ok(Reply::Output(None))));
+    assert_eq!(pages(&env, behind), []);
 
     env.reply(write(lease, 2 << 20, "after a gap"));
-    assert_eq!(env.reply(read(task, 1, 2 << 20)), output(1, 2 << 20, "after a gap"));
-    let behind = env.request(read(task, 1, 1 << 20));
-    assert!(env.response(behind).is_none());
+    assert_eq!(read(&mut env, task, 1, 2 << 20), [output(1, 2 << 20, "after a gap")]);
+    let behind = follow(&mut env, task, 1, 1 << 20);
+    assert_eq!(pages(&env, behind), []);
 }

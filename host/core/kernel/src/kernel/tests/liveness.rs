@@ -18,7 +18,7 @@ fn status_after(env: &mut Harness, seconds: u32, agent: AgentId) -> AgentStatus 
 
 #[test]
 fn silent_worker_goes_down_and_its_next_poll_revives_it() {
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::with_agents(&[]);
     let (worker, registered_at) = (env.register("echo"), env.now);
     let statuses = [1, 13, 2].map(|seconds| status_after(&mut env, seconds, worker.0));
     assert_eq!(statuses, [AgentStatus::Up, AgentStatus::Suspect, AgentStatus::Down]);
@@ -35,7 +35,7 @@ fn silent_worker_goes_down_and_its_next_poll_revives_it() {
 
 #[test]
 fn heartbeat_revives_a_worker() {
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::with_agents(&[]);
     let (agent, incarnation) = env.register("echo");
     assert_eq!(status_after(&mut env, 16, agent), AgentStatus::Down);
     env.reply(Request::Heartbeat(agent, incarnation, None));
@@ -44,13 +44,13 @@ fn heartbeat_revives_a_worker() {
 
 #[test]
 fn open_poll_or_live_lease_keeps_a_worker_from_going_down() {
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::with_agents(&[]);
     let (agent, incarnation) = env.register_as("polls", &["a"], None);
     let request = Request::Take { agent, incarnation, max: 1, wait_ms: 60_000, holding: None };
     env.feed(Input::Request { id: ApiRequestId(u64::MAX), request, timeout: 70 * SECOND });
     let holder = env.register_as("holds", &["b"], None);
     let timeouts = Timeouts { heartbeat_ms: Some(50_000), ..Timeouts::default() };
-    env.submit_spec(TaskDefinition { timeouts, ..task("b") });
+    env.submit_spec(TaskSpec { timeouts, ..task("b") });
     env.take(holder, 0);
     assert_eq!(status_after(&mut env, 49, agent), AgentStatus::Up);
     assert_eq!(detail(&mut env, holder.0).status, AgentStatus::Suspect);
@@ -59,7 +59,7 @@ fn open_poll_or_live_lease_keeps_a_worker_from_going_down() {
 
 #[test]
 fn contacts_are_shared_between_nodes() {
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::with_agents(&[]);
     env.feed(Input::Network(NetworkEvent::PeerUp(PEER)));
     let (agent, incarnation) = env.register("echo");
     env.advance(SECOND);
@@ -76,17 +76,8 @@ fn contacts_are_shared_between_nodes() {
 }
 
 #[test]
-fn liveness_waits_for_its_feature_level() {
-    let mut env = Harness::with_agents(&[]);
-    env.feed(Input::Network(NetworkEvent::PeerUp(PEER)));
-    let (agent, _incarnation) = env.register("echo");
-    assert_eq!(status_after(&mut env, 40, agent), AgentStatus::Up);
-    assert!(!env.take_frames().iter().any(|frame| matches!(frame, ControlFrame::Seen(_))));
-}
-
-#[test]
 fn record_is_removed_after_a_day() {
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::with_agents(&[]);
     let worker = env.register("echo");
     env.advance(20 * SECOND);
     env.now += Duration::from_millis(AGENT_RETENTION_MS - 60_000);
@@ -98,7 +89,7 @@ fn record_is_removed_after_a_day() {
 
 #[test]
 fn standby_takes_over_from_a_silent_worker() {
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::with_agents(&[]);
     let primary = env.register_as("primary", &["echo"], None);
     let standby = env.register_as("standby", &["echo"], Some("primary"));
     let task = env.submit("echo");
@@ -121,7 +112,7 @@ fn standby_takes_over_from_a_silent_worker() {
 
 #[test]
 fn promotion_fails_the_open_poll_of_the_old_primary() {
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::with_agents(&[]);
     let primary = env.register_as("primary", &["echo"], None);
     let standby = env.register_as("standby", &["echo"], Some("primary"));
     let poll = env.take(primary, 4_000);
@@ -135,8 +126,6 @@ fn hosted_standby_takes_over_work_and_keys() {
     env.kernel.state.config.agents[1].standby_for = Some("echo-agent".to_owned());
     env.lead(true);
     let task = env.submit("echo");
-    assert_eq!(env.ledger().agents().count(), 1, "the standby waits for the feature level");
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_FAILURE_HANDLING));
     env.advance(SECOND);
     let (primary, standby) = (AgentId(1), AgentId(2));
     assert_eq!(detail(&mut env, standby).status, AgentStatus::Standby);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_ledger::{Reservation, SystemCommand};
-use quorate_types::member::{MemberRequest, NewLeader, NewLevel, NewMember, NewVoters};
+use quorate_types::member::{MemberRequest, NewLeader, NewMember, NewVoters};
 use quorate_types::{DisconnectReason, NetworkEvent};
 
 use super::*;
@@ -157,16 +157,9 @@ fn reserved(group: u32, ids: &[u64]) -> SystemCommand {
     SystemCommand::ReserveVoters(Reservation { group: GroupId(group), voters })
 }
 
-/// The only voter of three members, at the feature level with reservations.
-fn of_three() -> Harness {
-    let mut env = with_two_learners();
-    env.apply(SystemCommand::RaiseFeatureLevel(2));
-    env
-}
-
 #[test]
 fn voters_are_reserved_before_change_and_trimmed_after() {
-    let mut env = of_three();
+    let mut env = with_two_learners();
     env.held = Some(Vec::new());
     let requested = env.request(membership(voters(&[1, 2, 3])));
     assert_eq!(env.changes, [], "not before they are reserved");
@@ -185,7 +178,7 @@ fn voters_are_reserved_before_change_and_trimmed_after() {
 
 #[test]
 fn abandoned_voter_change_does_not_block_removal() {
-    let mut env = of_three();
+    let mut env = with_two_learners();
     env.held = Some(Vec::new());
     let requested = env.request(membership(voters(&[1, 2, 3])));
     env.advance(2 * TIMEOUT);
@@ -197,7 +190,7 @@ fn abandoned_voter_change_does_not_block_removal() {
 
 #[test]
 fn reserved_voter_cannot_be_removed() {
-    let mut env = of_three();
+    let mut env = with_two_learners();
     assert_eq!(env.apply(reserved(1, &[1, 2])), Outcome::Done);
     env.lose(N2);
     let refused = env.refusal(MemberRequest::Remove(N2));
@@ -206,7 +199,7 @@ fn reserved_voter_cannot_be_removed() {
 
 #[test]
 fn removed_member_cannot_become_voter() {
-    let mut env = of_three();
+    let mut env = with_two_learners();
     env.held = Some(Vec::new());
     let requested = env.request(membership(voters(&[1, 2, 3])));
     // Meanwhile the system group's leader removes one of the new voters.
@@ -219,7 +212,7 @@ fn removed_member_cannot_become_voter() {
 
 #[test]
 fn even_voter_count_is_rejected_without_reservation() {
-    let mut env = of_three();
+    let mut env = with_two_learners();
     let even = env.refusal(voters(&[1, 2]));
     assert!(matches!(&even, RequestError::Invalid(why) if why.contains("odd number")), "{even}");
     env.lose(N2);
@@ -228,7 +221,7 @@ fn even_voter_count_is_rejected_without_reservation() {
 
 #[test]
 fn disconnected_new_voter_is_awaited_without_reservation() {
-    let mut env = of_three();
+    let mut env = with_two_learners();
     env.lose(N2);
     let requested = env.request(membership(voters(&[1, 2, 3])));
     env.advance(TIMEOUT);
@@ -247,7 +240,7 @@ fn disconnected_new_voter_is_awaited_without_reservation() {
 
 #[test]
 fn started_voter_change_times_out_instead_of_failing() {
-    let mut env = of_three();
+    let mut env = with_two_learners();
     env.lose(N2);
     env.changes_hang = true;
     let requested = env.request(membership(voters(&[1, 2, 3])));
@@ -258,7 +251,7 @@ fn started_voter_change_times_out_instead_of_failing() {
 
 #[test]
 fn concurrent_voter_change_keeps_first_reservation() {
-    let mut env = of_three();
+    let mut env = with_two_learners();
     env.changes_hang = true;
     env.request(membership(voters(&[1, 2, 3])));
     let second = env.request(membership(voters(&[1])));
@@ -271,7 +264,7 @@ fn concurrent_voter_change_keeps_first_reservation() {
 
 #[test]
 fn second_voter_change_waits_for_first() {
-    let mut env = of_three();
+    let mut env = with_two_learners();
     env.held = Some(Vec::new());
     env.request(membership(voters(&[1, 2, 3])));
     let reserve = env.held.replace(Vec::new()).expect("proposals are held");
@@ -287,22 +280,8 @@ fn second_voter_change_waits_for_first() {
 }
 
 #[test]
-fn feature_level_one_has_no_reservations() {
-    let mut env = with_two_learners();
-    assert_eq!(env.reply(membership(voters(&[1, 2, 3]))), Reply::Done);
-    assert_eq!(env.ledger().member_list().reserved(GroupId::SYSTEM), None);
-    env.lose(N2);
-    env.lose(NodeId(3));
-    // A raise needs a report from every member, including the disconnected ones.
-    let silent = env.refusal(MemberRequest::Level(NewLevel { to: None }));
-    assert!(silent.to_string().contains("n2, n3 did not answer"), "{silent}");
-    let lower = env.refusal(MemberRequest::Level(NewLevel { to: Some(0) }));
-    assert!(lower.to_string().contains("never lowered"), "{lower}");
-}
-
-#[test]
 fn removed_node_rejects_requests_promptly() {
-    let mut env = of_three();
+    let mut env = with_two_learners();
     env.lead(false);
     let early = env.request(membership(newcomer(4)));
     assert_eq!(env.response(early), None, "a leader may yet be found");

@@ -1,7 +1,6 @@
 //! HTTP requests to agents: who gets them, back-pressure, and what is repeated.
 
 use quorate_types::deployment::{DeploymentName, DeploymentRequest, DeploymentSpec, Replicas};
-use quorate_types::feature_level::{FEATURE_LEVEL_ROUTING, FEATURE_LEVEL_STREAMS};
 use quorate_types::passthrough::{Passthrough, RequestHead, ResponseHead, WINDOW_BYTES};
 use quorate_types::worker::{OutputPart, WorkerCallId, WorkerRequest};
 
@@ -53,7 +52,7 @@ fn statuses(env: &Harness) -> Vec<u16> {
 
 #[test]
 fn agent_that_has_not_opted_in_gets_no_request() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_ROUTING, &[]);
+    let mut env = Harness::with_agents(&[]);
     let worker = register(&mut env, "plain", false);
     start(&mut env, false);
     assert_eq!(take(&mut env, worker), None);
@@ -66,7 +65,7 @@ fn agent_that_has_not_opted_in_gets_no_request() {
 
 #[test]
 fn worker_waits_for_a_slow_reader_and_learns_when_it_leaves() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_ROUTING, &[]);
+    let mut env = Harness::with_agents(&[]);
     let worker = register(&mut env, "server", true);
     start(&mut env, false);
     let call = take(&mut env, worker).expect("a request");
@@ -87,7 +86,7 @@ fn worker_waits_for_a_slow_reader_and_learns_when_it_leaves() {
 #[test]
 fn server_error_is_retried_only_if_the_request_is_idempotent() {
     for (idempotent, expected) in [(true, 201), (false, 503)] {
-        let mut env = Harness::at_level(FEATURE_LEVEL_ROUTING, &[]);
+        let mut env = Harness::with_agents(&[]);
         let workers = ["a", "b"].map(|name| register(&mut env, name, true));
         start(&mut env, idempotent);
         for status in [503, 201] {
@@ -102,7 +101,7 @@ fn server_error_is_retried_only_if_the_request_is_idempotent() {
 
 #[test]
 fn response_that_has_begun_is_never_repeated() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_ROUTING, &[]);
+    let mut env = Harness::with_agents(&[]);
     let workers = ["a", "b"].map(|name| register(&mut env, name, true));
     start(&mut env, true);
     let call = workers.iter().find_map(|it| take(&mut env, *it)).expect("a request");
@@ -117,7 +116,7 @@ fn response_that_has_begun_is_never_repeated() {
 #[test]
 fn request_ends_early_if_its_only_worker_has_died_or_lost_it() {
     for was_taken in [false, true] {
-        let mut env = Harness::at_level(FEATURE_LEVEL_ROUTING, &[]);
+        let mut env = Harness::with_agents(&[]);
         let worker = register(&mut env, "server", true);
         take(&mut env, worker);
         start(&mut env, false);
@@ -140,7 +139,7 @@ fn load_of(env: &mut Harness, agent: AgentId) -> LoadSample {
 
 #[test]
 fn client_error_leaves_a_workers_load_sample_unchanged() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_ROUTING, &[]);
+    let mut env = Harness::with_agents(&[]);
     let worker = register(&mut env, "server", true);
     let mut load_after = |status, took| {
         start(&mut env, false);
@@ -159,7 +158,7 @@ fn client_error_leaves_a_workers_load_sample_unchanged() {
 
 /// A node with one hosted agent that takes HTTP requests.
 fn hosting_node() -> (Harness, AgentId) {
-    let mut env = Harness::at_level(FEATURE_LEVEL_STREAMS, &[]);
+    let mut env = Harness::with_agents(&[]);
     env.group(&[1], &[]);
     let mut spec = DeploymentSpec::new(Replicas::Count(1));
     spec.passthrough = true;
@@ -206,7 +205,7 @@ fn client_error_leaves_a_hosted_agents_load_sample_unchanged() {
 
 #[test]
 fn load_does_not_count_the_calls_of_a_replaced_worker() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_ROUTING, &[]);
+    let mut env = Harness::with_agents(&[]);
     let old = register(&mut env, "server", true);
     start(&mut env, false);
     take(&mut env, old).expect("a request");

@@ -15,9 +15,8 @@ fn layout(shards: u16) -> ShardLayout {
 /// Logs a task directly in a shard, a millisecond after the previous one.
 fn submit(env: &mut Harness, shard: GroupId, capability: &str, priority: u8) -> TaskId {
     env.now += Duration::from_millis(1);
-    let submission =
-        Submission::new(TaskDefinition { priority, ..task(capability) }, (1, 1, env.now.0));
-    let outcome = env.apply_in(shard, ShardCommand::Submit(vec![submission]));
+    let submission = Submission::new(TaskSpec { priority, ..task(capability) }, (1, 1, env.now.0));
+    let outcome = env.apply_in(shard, ShardCommand::submit(vec![submission]));
     let Outcome::Submitted(each) = outcome else { panic!("{outcome:?}") };
     each[0].as_ref().expect("accepted").id
 }
@@ -52,7 +51,7 @@ fn worker_gets_tasks_by_priority_then_arrival() {
             let leases = env.leases(poll);
             let expected = if shards == 1 { max..=max } else { 1..=max };
             assert!(u32::try_from(leases.len()).is_ok_and(|count| expected.contains(&count)));
-            for LeasedTask { lease, .. } in leases {
+            for LeaseGrant { lease, .. } in leases {
                 order.push(lease.task);
                 env.reply(Request::Complete(lease.task, lease.token, Payload::default()));
             }

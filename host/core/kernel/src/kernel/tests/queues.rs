@@ -1,6 +1,5 @@
 //! Workers that name the queues they serve.
 
-use quorate_ledger::FEATURE_LEVEL_WORKERS;
 use quorate_types::agent::AgentOptions;
 
 use super::*;
@@ -15,7 +14,7 @@ fn worker(env: &mut Harness, name: &str, queues: &[&str]) -> Worker {
 /// Submits tasks of these queues and priorities in one request.
 fn submit(env: &mut Harness, tasks: &[(&str, u8)]) -> Vec<TaskId> {
     let batch = (0..).zip(tasks).map(|(nth, &(queue, priority))| {
-        let spec = TaskDefinition { queue: queue.to_owned(), priority, ..task("work") };
+        let spec = TaskSpec { queue: queue.to_owned(), priority, ..task("work") };
         Submission::new(spec, (2, env.last_id, nth))
     });
     env.submit_all(batch.collect())
@@ -30,7 +29,7 @@ fn next(env: &mut Harness, worker: Worker) -> Option<TaskId> {
 #[test]
 fn named_queues_are_served_in_order_behind_a_backlog_of_others() {
     for shards in [1, 2] {
-        let mut env = Harness::with_shards(shards, FEATURE_LEVEL_WORKERS);
+        let mut env = Harness::with_shards(shards);
         let backlog = submit(&mut env, &[("unserved", 9); 1_000]);
         let tasks = [("a", 1), ("b", 1), ("b", 5)].map(|task| {
             env.advance(Duration::from_millis(1));
@@ -49,7 +48,7 @@ fn named_queues_are_served_in_order_behind_a_backlog_of_others() {
 
 #[test]
 fn task_of_a_named_queue_goes_to_one_worker_of_either_kind() {
-    let mut env = Harness::with_shards(1, FEATURE_LEVEL_WORKERS);
+    let mut env = Harness::with_shards(1);
     let workers = [worker(&mut env, "named", &["a"]), worker(&mut env, "general", &[])];
     let idle = worker(&mut env, "idle", &["b"]);
     let polls = [workers[0], workers[1], idle].map(|worker| env.take(worker, 1_000));

@@ -11,7 +11,7 @@ use super::*;
 use crate::io::WorkFailure;
 
 fn scripted(actions: &[Action]) -> Harness {
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::with_agents(&[]);
     env.use_source(FakeSource { plan: Some(actions.to_vec()), ..FakeSource::default() });
     env.reply(apply_policy("failure", "scripted", Plan::default(), false));
     env
@@ -36,7 +36,7 @@ fn complete(env: &mut Harness, lease: &LeaseView) {
 
 /// Submits a task, which the worker takes and fails.
 fn fail_new(env: &mut Harness, worker: Worker, retry: Retry) -> TaskId {
-    let task = env.submit_spec(TaskDefinition { retry, ..task("echo") });
+    let task = env.submit_spec(TaskSpec { retry, ..task("echo") });
     let lease = poll(env, worker).remove(0);
     fail(env, &lease);
     task
@@ -107,7 +107,7 @@ fn isolation_never_takes_away_the_last_agent() {
 #[test]
 fn retry_waits_a_while_for_another_agent() {
     for other_frees_a_slot in [true, false] {
-        let mut env = Harness::with_failure_handling(&[]);
+        let mut env = Harness::with_agents(&[]);
         let [bad, good] = ["bad", "good"].map(|name| env.register_as(name, &["echo"], None));
         env.submit("echo");
         assert_eq!(poll(&mut env, good).len(), 1);
@@ -123,7 +123,7 @@ fn retry_waits_a_while_for_another_agent() {
 
 #[test]
 fn breaker_ejects_a_failing_worker_and_probes_close_it() {
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::with_agents(&[]);
     let [bad, good] = ["bad", "good"].map(|name| env.register_as(name, &["echo"], None));
     for _attempt in 0..10 {
         fail_new(&mut env, bad, Retry { attempts_max: 1, ..Retry::default() });
@@ -147,11 +147,11 @@ fn breaker_ejects_a_failing_worker_and_probes_close_it() {
 
 #[test]
 fn poison_task_backs_off_runs_alone_and_spares_its_neighbours() {
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::with_agents(&[]);
     let retry = Retry { attempts_max: 3, backoff_ms: 1_000, jitter_ppm: 0, ..Retry::default() };
     let submission = |nth| Submission {
         counts_lost: true,
-        ..Submission::new(TaskDefinition { retry: retry.clone(), ..task("echo") }, (1, 1, nth))
+        ..Submission::new(TaskSpec { retry: retry.clone(), ..task("echo") }, (1, 1, nth))
     };
     let each = env.ask(op::submit((0..4).map(submission).collect()));
     let mut tasks: Vec<_> = each.into_iter().map(|one| one.expect("accepted").id).collect();
@@ -176,7 +176,7 @@ fn poison_task_backs_off_runs_alone_and_spares_its_neighbours() {
 #[test]
 fn busy_worker_is_drained_for_a_suspected_task() {
     for finishes in [true, false] {
-        let mut env = Harness::with_failure_handling(&[]);
+        let mut env = Harness::with_agents(&[]);
         let (worker, suspect) = (env.register("echo"), env.submit("echo"));
         poll(&mut env, worker);
         let worker = env.register("echo");
@@ -203,9 +203,8 @@ fn busy_worker_is_drained_for_a_suspected_task() {
 
 #[test]
 fn attempt_lost_with_a_node_never_counts() {
-    let mut env = Harness::with_failure_handling(&["echo"]);
-    let spec =
-        TaskDefinition { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
+    let mut env = Harness::with_agents(&["echo"]);
+    let spec = TaskSpec { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
     env.reply(Request::Submit(vec![Submission {
         counts_lost: true,
         ..Submission::new(spec, (1, 1, 1))
@@ -221,7 +220,6 @@ fn worker_that_leaves_an_unreachable_node_has_not_crashed() {
     let node = NodeId(2);
     let mut env = Harness::with_members(&[], &[NODE, node]);
     env.lead(true);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_FAILURE_HANDLING));
     let up = NodeUp { node, name: "node-2".to_owned(), api: None, shards: 1, boot: 1 };
     env.apply(SystemCommand::NodeUp(up));
     let node_incarnation = Incarnation(1);
@@ -230,8 +228,7 @@ fn worker_that_leaves_an_unreachable_node_has_not_crashed() {
     else {
         panic!("the worker registers at the other node")
     };
-    let spec =
-        TaskDefinition { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
+    let spec = TaskSpec { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
     let submission = Submission { counts_lost: true, ..Submission::new(spec, (1, 1, 1)) };
     let task = env.submit_all(vec![submission])[0];
     env.apply(ShardCommand::Assign(vec![assignment(task, (agent, incarnation))]));
@@ -248,10 +245,10 @@ fn policy_is_told_why_a_hosted_agents_attempt_failed() {
     let error = WorkFailure::retryable("no".to_owned());
     let crash = WorkFailure { crashed: true, ..error.clone() };
     for (fault, cause) in [(Some(error), "error"), (Some(crash), "crashed"), (None, "timeout")] {
-        let mut env = Harness::with_failure_handling(&["echo"]);
+        let mut env = Harness::with_agents(&["echo"]);
         let timeouts = Timeouts { run_ms: Some(1_000), ..Timeouts::default() };
         let retry = Retry { attempts_max: 1, ..Retry::default() };
-        let task = env.submit_spec(TaskDefinition { timeouts, retry, ..task("echo") });
+        let task = env.submit_spec(TaskSpec { timeouts, retry, ..task("echo") });
         if let Some(fault) = fault {
             env.feed(Input::WorkEnded(env.work[0].0, Err(fault)));
         }
@@ -264,7 +261,7 @@ fn policy_is_told_why_a_hosted_agents_attempt_failed() {
 
 #[test]
 fn dead_letter_can_be_retried_and_removed() {
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::with_agents(&[]);
     let worker = env.register("echo");
     let task = fail_new(&mut env, worker, Retry { attempts_max: 1, ..Retry::default() });
     env.reply(Request::RetryTasks(TaskSelector::Id(task)));
@@ -272,16 +269,13 @@ fn dead_letter_can_be_retried_and_removed() {
     let remove = Request::RemoveTasks(TaskSelector::Id(task));
     assert!(matches!(env.error(remove.clone()), RequestError::Conflict(_)), "it is running");
     complete(&mut env, &lease);
-    env.reply(remove.clone());
+    env.reply(remove);
     assert!(env.ledger().task(task).is_none());
-
-    let refused = Harness::with_agents(&[]).error(remove).to_string();
-    assert!(refused.contains("feature-level raise"), "{refused}");
 }
 
 #[test]
 fn loss_does_not_use_the_last_attempt_unless_the_submitter_set_the_limit() {
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::with_agents(&[]);
     let worker = env.register("echo");
     let task = fail_new(&mut env, worker, Retry { attempts_max: 2, ..Retry::default() });
     env.advance(SECOND);

@@ -54,7 +54,9 @@ impl Harness {
     fn registration(&mut self) -> (u64, AgentSpec) {
         let mut requested = self.requested();
         let Some((id, Operation::Api(request))) = requested.pop() else { panic!("{requested:?}") };
-        let Request::Register(spec) = *request else { panic!("{request:?}") };
+        let Request::RegisterAgent(Registration { spec, .. }) = *request else {
+            panic!("{request:?}")
+        };
         assert!(requested.is_empty(), "{requested:?}");
         (id, spec)
     }
@@ -70,7 +72,7 @@ impl Harness {
 
     fn lease(&mut self, capability: &str, agent: AgentId, incarnation: Incarnation) -> TaskId {
         let submission = Submission::new(task(capability), (1, 1, self.index(GroupId::SYSTEM)));
-        let Outcome::Submitted(each) = self.apply(ShardCommand::Submit(vec![submission])) else {
+        let Outcome::Submitted(each) = self.apply(ShardCommand::submit(vec![submission])) else {
             panic!("a submission is answered with its tasks")
         };
         let task = each[0].as_ref().expect("accepted").id;

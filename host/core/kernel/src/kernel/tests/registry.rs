@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use quorate_types::feature_level::FEATURE_LEVEL_ROUTING;
 use quorate_types::routing::LABEL_ROUTING_KEY;
 
 use super::*;
@@ -29,7 +28,7 @@ impl Harness {
 
 #[test]
 fn agents_without_a_free_slot_are_examined_once() {
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::with_agents(&[]);
     let tasks = env.submit_many(50);
     let workers = env.register_many(2_000);
     assert!(env.examined() <= 2 * workers.len(), "registration examines only the new agent");
@@ -44,7 +43,7 @@ fn agents_without_a_free_slot_are_examined_once() {
 
 #[test]
 fn large_pool_is_placed_in_windows_that_reach_every_agent() {
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::with_agents(&[]);
     env.use_source(FakeSource { rotates: true, ..FakeSource::default() });
     let workers = env.register_many(1_000);
     workers.iter().for_each(|worker| _ = env.take(*worker, 4_000));
@@ -64,7 +63,7 @@ fn large_pool_is_placed_in_windows_that_reach_every_agent() {
 
 #[test]
 fn routing_key_keeps_its_agent_in_a_large_pool() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_ROUTING, &[]);
+    let mut env = Harness::with_agents(&[]);
     env.reply(apply_policy("balancer", "bounded-hash", Plan::default(), false));
     let workers = env.register_many(200);
     workers.iter().for_each(|worker| _ = env.take(*worker, 4_000));
@@ -73,7 +72,7 @@ fn routing_key_keeps_its_agent_in_a_large_pool() {
     // With this many tasks, a sliding window would pass every agent.
     let mut used = BTreeSet::new();
     for _task in 0..workers.len() {
-        let id = env.submit_spec(TaskDefinition { labels: labels.clone(), ..task("work") });
+        let id = env.submit_spec(TaskSpec { labels: labels.clone(), ..task("work") });
         let lease = env.ledger().lease(id).expect("leased");
         used.insert(lease.agent);
         env.reply(Request::Complete(id, lease.token, Payload::default()));
@@ -84,7 +83,7 @@ fn routing_key_keeps_its_agent_in_a_large_pool() {
 
 #[test]
 fn table_is_rebuilt_only_when_its_agents_change() {
-    let mut env = Harness::with_failure_handling(&["echo"]);
+    let mut env = Harness::with_agents(&["echo"]);
     let tables = &env.use_source(FakeSource { rotates: true, ..FakeSource::default() }).tables;
     for _task in 0..100 {
         env.submit("echo");
@@ -103,7 +102,7 @@ fn table_is_rebuilt_only_when_its_agents_change() {
 
 #[test]
 fn full_agent_gets_work_after_a_snapshot_has_ended_its_leases() {
-    let mut env = Harness::with_failure_handling(&["work"]);
+    let mut env = Harness::with_agents(&["work"]);
     let tasks = env.submit_many(3);
     assert_eq!(env.state(tasks[2]), TaskState::Queued);
     env.omit_events = true;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_ledger::{FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_ROLLOUTS, Offer, SystemCommand};
+use quorate_ledger::{Offer, SystemCommand};
 use quorate_types::PolicyEpoch;
 use quorate_types::plugin::{PluginOrigin, Publisher, PublisherKey, RegistryChange};
 use quorate_types::rollout::{Plan, RolloutEvent, Stage, WHOLE_PPM};
@@ -15,7 +15,6 @@ use crate::io::WorkFailure;
 fn node() -> Harness {
     let mut env = Harness::with_agents(&["echo"]);
     env.use_source(FakeSource::default());
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_ROLLOUTS));
     let first = env.apply_by("round-robin", Plan::default(), false);
     assert!(matches!(first, Ok(Reply::Applied(_))), "{first:?}");
     env.call_for(1, |_| false);
@@ -156,7 +155,6 @@ fn rollout_does_not_advance_without_calls() {
 #[test]
 fn denial_during_catch_up_is_audited_once() {
     let mut env = node();
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CAPABILITIES));
     env.prepare_error = Some(PreparationError::Denied("nobody has signed it".to_owned()));
     env.apply(super::activation::activate("absent"));
     env.advance(Duration::from_secs(60));
@@ -229,11 +227,11 @@ fn unstaged_policy_soaks_until_enough_calls() {
 #[test]
 fn canary_is_withdrawn_when_publisher_is_distrusted() {
     let mut env = node();
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CAPABILITIES));
     let key = PublisherKey::new([7; 32]);
     let publisher = Publisher { key, name: "acme".to_owned(), grants: BTreeSet::new() };
     env.apply(SystemCommand::ChangeRegistry(RegistryChange::Trust(publisher)));
-    let SystemCommand::ActivatePolicy(activate) = activation::activate("least-used") else {
+    let SystemCommand::OfferPolicy(Offer { activate, .. }) = activation::activate("least-used")
+    else {
         unreachable!("`activate` returns an activation")
     };
     let stages = vec![Stage { share_ppm: 500_000, span_ms: 10_000 }];
@@ -285,17 +283,6 @@ fn promote_and_rollback_are_idempotent_per_epoch() {
     assert!(calls > 10 && arms.contains_key(&PolicyEpoch(4)), "{arms:?}");
     env.reply(control_rollout(4, RolloutAction::RollBack));
     assert_eq!((env.slot().epoch, env.slot().rollout), (PolicyEpoch(3), None));
-}
-
-#[test]
-fn rollouts_require_feature_level() {
-    let mut env = Harness::with_agents(&["echo"]);
-    assert_eq!(env.put("round-robin", &[]).epoch, PolicyEpoch(1));
-    assert!(matches!(env.try_put("least-used", &[0]), Err(RequestError::Conflict(_))));
-    let (slot, epoch) = ("balancer".to_owned(), PolicyEpoch(1));
-    let id = env.request(Request::ControlRollout { slot, epoch, action: RolloutAction::RollBack });
-    assert!(matches!(env.response(id), Some(Err(RequestError::Conflict(_)))));
-    assert_eq!(env.slot().epoch, PolicyEpoch(1));
 }
 
 #[test]

@@ -5,11 +5,10 @@ use quorate_ledger::ShardCommand;
 use quorate_policy::{
     Balancer, Decision, Descriptor, Fault, Feature, Inputs, Observation, Slot, Snapshot, Work,
 };
-use quorate_types::feature_level::FEATURE_LEVEL_ROUTING;
 use quorate_types::routing::{
     EndpointDetails, LABEL_ROUTING_KEY, METRIC_NAME_BYTES_MAX, METRICS_MAX, METRICS_TTL,
 };
-use quorate_types::worker::{PolledWork, WorkerRequest};
+use quorate_types::worker::WorkerRequest;
 
 use super::*;
 
@@ -102,7 +101,7 @@ fn zone(name: &str) -> BTreeMap<String, String> {
 
 /// A node with `short-queue`, and one worker in each of the zones `a` and `b`.
 fn node() -> (Harness, [Worker; 2]) {
-    let mut env = Harness::at_level(FEATURE_LEVEL_ROUTING, &[]);
+    let mut env = Harness::with_agents(&[]);
     env.use_source(FakeSource::default());
     env.reply(apply_policy(
         "balancer",
@@ -134,8 +133,8 @@ fn start_call(env: &mut Harness, id: u64, name: &str) {
 fn poll(env: &mut Harness, worker: Worker) -> (usize, Vec<TaskId>) {
     let id = env.take(worker, 500);
     let reply = env.await_reply(id);
-    let Reply::Work(PolledWork { calls, leases, .. }) = reply else { panic!("{reply:?}") };
-    (calls.len(), leases.iter().map(|grant| grant.lease.task).collect())
+    let Reply::Work(work) = reply else { panic!("{reply:?}") };
+    (work.calls.len(), work.leases.iter().map(|grant| grant.lease.task).collect())
 }
 
 #[test]
@@ -178,8 +177,8 @@ fn declined_task_waits_and_holds_up_no_other() {
     let (mut env, [a, b]) = node();
     report(&mut env, a, 9.0);
     report(&mut env, b, 0.0);
-    let [declined, other] = ["a", "b"]
-        .map(|name| env.submit_spec(TaskDefinition { labels: zone(name), ..task("echo") }));
+    let [declined, other] =
+        ["a", "b"].map(|name| env.submit_spec(TaskSpec { labels: zone(name), ..task("echo") }));
     assert_eq!(poll(&mut env, a).1, []);
     assert_eq!(poll(&mut env, b).1, [other]);
     assert_eq!(env.state(declined), TaskState::Queued);
@@ -214,7 +213,7 @@ fn fill_with_metrics(env: &mut Harness, namespace: &str) -> usize {
 
 #[test]
 fn namespace_gets_its_share_of_the_space_for_metrics() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_ROUTING, &[]);
+    let mut env = Harness::with_agents(&[]);
     let alone = fill_with_metrics(&mut env, "first");
     assert!(alone > 500, "one namespace may use all of the space: {alone}");
 
@@ -225,7 +224,7 @@ fn namespace_gets_its_share_of_the_space_for_metrics() {
 #[test]
 fn many_declined_tasks_hold_up_no_other() {
     let (mut env, [a, b]) = node();
-    let in_zone = |name| TaskDefinition { labels: zone(name), ..task("echo") };
+    let in_zone = |name| TaskSpec { labels: zone(name), ..task("echo") };
     env.submit_all((0..1500).map(|nth| Submission::new(in_zone("none"), (1, 2, nth))).collect());
     let other = env.submit_spec(in_zone("b"));
     report(&mut env, a, 0.0);
@@ -236,11 +235,11 @@ fn many_declined_tasks_hold_up_no_other() {
 
 #[test]
 fn keyed_task_waits_for_its_worker_to_poll_again() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_ROUTING, &[]);
+    let mut env = Harness::with_agents(&[]);
     env.reply(apply_policy("balancer", "bounded-hash", Plan::default(), false));
     let workers = ["a", "b"].map(|name| env.register_as(name, &["echo"], None));
     let labels: BTreeMap<_, _> = [(LABEL_ROUTING_KEY.to_owned(), "owl".to_owned())].into();
-    let keyed = || TaskDefinition { labels: labels.clone(), ..task("echo") };
+    let keyed = || TaskSpec { labels: labels.clone(), ..task("echo") };
     let holder = |env: &Harness, task| Some(env.ledger().task(task)?.lease?.agent);
 
     workers.iter().for_each(|worker| _ = env.take(*worker, 3_000));

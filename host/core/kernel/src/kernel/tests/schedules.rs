@@ -1,21 +1,18 @@
 //! Schedules, paused queues and task searches, with several shards.
 
-use quorate_ledger::FEATURE_LEVEL_QUEUES;
-use quorate_types::feature_level::FEATURE_LEVEL_SETUP;
+use quorate_ledger::{ShardCommand, TaskLimits};
 use quorate_types::queue::{Listing, QueueRequest, ScopedName, TaskQuery};
-use quorate_types::recovery::TaskSelector;
-use quorate_types::schedule::{Overlap, ScheduleDefinition, ScheduleInfo, ScheduleRequest};
+use quorate_types::schedule::{Overlap, ScheduleRequest, ScheduleSpec, ScheduleView};
 use quorate_types::service::TaskFilter;
-use quorate_types::task_info::TaskInfo;
+use quorate_types::view::TaskView;
 
 use super::*;
-use crate::calendar::FEATURE_LEVEL_CRON_EXTENSIONS;
 
 const READ: Consistency = Consistency::Linearizable;
 
 /// A cluster whose clock is at second 1.
 fn cluster() -> Harness {
-    Harness::with_shards(3, FEATURE_LEVEL_QUEUES)
+    Harness::with_shards(3)
 }
 
 fn named(name: &str) -> ScopedName {
@@ -23,19 +20,15 @@ fn named(name: &str) -> ScopedName {
 }
 
 fn add(name: &str, cron: &str) -> Request {
-    Request::Schedule(ScheduleRequest::Add(Box::new(ScheduleDefinition::new(
-        name,
-        cron,
-        task("work"),
-    ))))
+    Request::Schedule(ScheduleRequest::Add(Box::new(ScheduleSpec::new(name, cron, task("work")))))
 }
 
-fn schedule(env: &mut Harness, name: &str) -> ScheduleInfo {
+fn schedule(env: &mut Harness, name: &str) -> ScheduleView {
     env.ask(op::schedule(named(name), READ)).schedules.remove(0)
 }
 
 /// All tasks that match, read in pages of two.
-fn find(env: &mut Harness, query: TaskQuery) -> Vec<TaskInfo> {
+fn find(env: &mut Harness, query: TaskQuery) -> Vec<TaskView> {
     let filter = TaskFilter { limit: 2, ..TaskFilter::default() };
     let (mut query, mut tasks) = (TaskQuery { filter, ..query }, Vec::new());
     loop {
@@ -54,7 +47,7 @@ fn labelled(label: &str) -> TaskQuery {
 
 /// The seconds for which a schedule's tasks were submitted.
 fn firings(env: &mut Harness, name: &str) -> Vec<u64> {
-    let second = |task: &TaskInfo| {
+    let second = |task: &TaskView| {
         let time = quorate_types::parse::time(&task.spec.labels["scheduled-for"]);
         time.expect("a time").as_millis() / 1_000
     };
@@ -86,7 +79,7 @@ fn short_outage_is_caught_up_and_long_one_fires_only_the_latest() {
     for name in names {
         assert_eq!(firings(&mut env, name), [10, 20, 30, 40, 140], "{name}");
     }
-    let ScheduleInfo { next, last_missed, .. } = schedule(&mut env, "a");
+    let ScheduleView { next, last_missed, .. } = schedule(&mut env, "a");
     assert_eq!([last_missed, next], [130_000, 150_000].map(|ms| Some(Time::from_millis(ms))));
 
     let (mut cursor, mut listed) = (None, Vec::new());
@@ -111,14 +104,14 @@ fn firing_that_two_leaders_propose_is_submitted_once() {
     assert_eq!(firings(&mut env, "a"), [10]);
 }
 
-fn replacement(cron: &str, overlap: Overlap) -> Box<ScheduleDefinition> {
-    Box::new(ScheduleDefinition { overlap, ..ScheduleDefinition::new("a", cron, task("other")) })
+fn replacement(cron: &str, overlap: Overlap) -> Box<ScheduleSpec> {
+    Box::new(ScheduleSpec { overlap, ..ScheduleSpec::new("a", cron, task("other")) })
 }
 
 #[test]
 fn replacement_that_overtakes_a_step_neither_loses_nor_repeats_its_firing() {
     for (cron, expected) in [("*/10 * * * * *", [10, 20]), ("5,15 * * * * *", [10, 15])] {
-        let mut env = Harness::with_shards(1, FEATURE_LEVEL_SETUP);
+        let mut env = Harness::with_shards(1);
         env.reply(add("a", "*/10 * * * * *"));
         env.held = Some(Vec::new());
         env.advance(10 * SECOND);
@@ -142,8 +135,7 @@ fn replacement_remembers_the_unfinished_task_and_fires_nothing_in_the_past() {
             Request::Schedule(ScheduleRequest::Replace(replacement("12,18 * * * * *", overlap)));
         let mut env = cluster();
         env.reply(add("a", "*/10 * * * * *"));
-        env.error(replace.clone());
-        env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SETUP));
+
         env.advance(14 * SECOND);
 
         assert_eq!(env.reply(replace), Reply::Done);
@@ -151,6 +143,26 @@ fn replacement_remembers_the_unfinished_task_and_fires_nothing_in_the_past() {
         assert_eq!(firings(&mut env, "a"), expected);
         assert_eq!(schedule(&mut env, "a").fired, expected.len() as u64);
     }
+}
+
+#[test]
+fn schedules_that_are_refused_delay_no_other_namespace() {
+    let mut env = Harness::with_shards(1);
+    let limits = TaskLimits { open_max: 40, ..TaskLimits::DEFAULT };
+    env.apply(ShardCommand::SetLimits(limits));
+    // They are always due first, and more are refused than one entry has steps.
+    for nth in 0..110 {
+        let busy = TaskSpec { namespace: "busy".to_owned(), ..task("work") };
+        let spec = ScheduleSpec::new(format!("s{nth}"), "*/10 * * * * *", busy);
+        env.reply(Request::Schedule(ScheduleRequest::Add(Box::new(spec))));
+    }
+    env.reply(add("a", "*/10 * * * * *"));
+
+    env.advance(9 * SECOND);
+    assert_eq!(firings(&mut env, "a"), [10]);
+    env.advance(10 * SECOND);
+    assert_eq!(firings(&mut env, "a"), [10, 20]);
+    assert_eq!(env.ledger().counts("busy"), [(TaskState::Queued, 40)].into());
 }
 
 #[test]
@@ -168,43 +180,18 @@ fn paused_schedule_skips_its_firings() {
 }
 
 #[test]
-fn invalid_or_premature_request_reaches_no_log() {
+fn invalid_expression_reaches_no_log() {
     let mut env = Harness::with_agents(&[]);
-    let (before, pause) = (env.index(GroupId::SYSTEM), QueueRequest::SetPaused(named("q"), true));
-    let delayed = Submission { delay_ms: 1, ..Submission::new(task("work"), (1, 1, 1)) };
-    for request in [add("a", "@daily"), Request::Queue(pause), Request::Submit(vec![delayed])] {
-        assert!(env.error(request).to_string().contains("feature level"));
-    }
-    assert_eq!(env.index(GroupId::SYSTEM), before);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_QUEUES - 1));
-    let remove = Request::RemoveTasks(TaskSelector::Matching {
-        namespace: "default".to_owned(),
-        state: None,
-        queue: None,
-        from: None,
-        labels: labelled("a").labels,
-        capabilities: Vec::new(),
-    });
-    assert!(env.error(remove).to_string().contains("by label or capability"));
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_QUEUES));
     let before = env.index(GroupId::SYSTEM);
     assert!(env.error(add("a", "61 * * * *")).to_string().contains("`cron`"));
     assert_eq!(env.index(GroupId::SYSTEM), before);
 }
 
 #[test]
-fn extended_expression_reaches_no_log_below_its_feature_level() {
+fn expression_is_stored_as_it_was_written() {
     let mut env = Harness::with_agents(&[]);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CRON_EXTENSIONS - 1));
-    let (before, crons) =
-        (env.index(GroupId::SYSTEM), ["@every 90m", "0 22-2 * * *", "0 9 * * Monday"]);
-    for cron in crons {
-        assert!(env.error(add("a", cron)).to_string().contains("feature level"), "{cron}");
-    }
-    assert_eq!(env.index(GroupId::SYSTEM), before);
-    assert_eq!(env.reply(add("standard", "*/90 * * * FRI-SUN")), Reply::Done);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CRON_EXTENSIONS));
-    for (name, cron) in ["a", "b", "c"].into_iter().zip(crons) {
+    let crons = ["*/90 * * * FRI-SUN", "@every 90m", "0 22-2 * * *", "0 9 * * Monday"];
+    for (name, cron) in ["a", "b", "c", "d"].into_iter().zip(crons) {
         assert_eq!(env.reply(add(name, cron)), Reply::Done);
         assert_eq!(schedule(&mut env, name).cron, cron);
     }
@@ -213,12 +200,11 @@ fn extended_expression_reaches_no_log_below_its_feature_level() {
 #[test]
 fn interval_keeps_its_phase_across_outages() {
     let mut env = cluster();
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CRON_EXTENSIONS));
     assert_eq!(env.reply(add("a", "@every 25s")), Reply::Done);
     outage(&mut env, 55 * SECOND);
     outage(&mut env, 110 * SECOND);
     assert_eq!(firings(&mut env, "a"), [25, 50, 150]);
-    let ScheduleInfo { next, last_missed, .. } = schedule(&mut env, "a");
+    let ScheduleView { next, last_missed, .. } = schedule(&mut env, "a");
     assert_eq!([last_missed, next], [125_000, 175_000].map(|ms| Some(Time::from_millis(ms))));
 }
 
@@ -228,7 +214,7 @@ fn spread(env: &mut Harness) -> Vec<TaskId> {
         env.advance(Duration::from_millis(1));
         let labels = [("odd".to_owned(), (nth % 2).to_string())].into();
         let spec = task(if nth < 9 { "work" } else { "other" });
-        env.submit_spec(TaskDefinition { idempotency_key: Some(nth.to_string()), labels, ..spec })
+        env.submit_spec(TaskSpec { idempotency_key: Some(nth.to_string()), labels, ..spec })
     };
     let tasks: Vec<_> = (0..12).map(submit).collect();
     assert!(tasks.iter().any(|task| task.shard() != tasks[0].shard()));

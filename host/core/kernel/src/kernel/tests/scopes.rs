@@ -1,6 +1,5 @@
 //! Policies that serve only a namespace or a capability.
 
-use quorate_types::feature_level::FEATURE_LEVEL_ROUTING;
 use quorate_types::policy_slot::SlotRequest;
 use quorate_types::rollout::{Stage, WHOLE_PPM};
 use quorate_types::service::RolloutAction;
@@ -18,7 +17,6 @@ const WORK: [(&str, &str); 4] =
 fn node() -> Harness {
     let mut env = Harness::with_agents_of(&WORK);
     env.use_source(FakeSource::default());
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_ROUTING));
     env
 }
 
@@ -52,8 +50,7 @@ fn call_epoch(env: &mut Harness, work: (&str, &str)) -> u64 {
 }
 
 fn task_epoch(env: &mut Harness, (namespace, capability): (&str, &str)) -> u64 {
-    let task =
-        env.submit_spec(TaskDefinition { namespace: namespace.to_owned(), ..task(capability) });
+    let task = env.submit_spec(TaskSpec { namespace: namespace.to_owned(), ..task(capability) });
     let lease = env.ledger().task(task).and_then(|task| task.lease).expect("leased");
     env.finish_last(Ok(Payload::default()));
     lease.policy_epoch.0
@@ -142,13 +139,6 @@ fn scoped_failure_policy_decides_only_its_own_work() {
         env.advance(Duration::from_millis(400));
         assert_eq!(env.work.len(), usize::from(is_retried), "{work:?}: {:?}", env.events);
     }
-}
-
-#[test]
-fn scopes_need_their_feature_level() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_ROUTING - 1, &[]);
-    let refused = env.error(apply_policy(LLM, "least-used", Plan::default(), false));
-    assert_eq!(refused.code(), quorate_types::ErrorCode::NeedsUpgrade);
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! Secrets on one server. `worker_nodes` tests their delivery to other nodes.
 
-use quorate_ledger::{FEATURE_LEVEL_SECRETS, FEATURE_LEVEL_SUPPORTED};
 use quorate_signing::secret_cipher::{SecretCipher, SecretKeys};
 use quorate_types::deployment::{DeploymentName, DeploymentRequest, DeploymentSpec};
 use quorate_types::idempotency::Idempotency;
@@ -44,22 +43,13 @@ fn deploy_with_setting(value: &str) -> Request {
 
 /// A node with one replica, which names the secret `KEY`.
 fn node() -> Harness {
-    let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
+    let mut env = Harness::with_agents(&[]);
     env.group(&[1], &[]);
     let value = env.ask(encrypt("KEY", "first"));
     env.reply(set("KEY", value));
     env.reply(deploy(|spec| spec.secrets = ["KEY".to_owned()].into()));
     env.advance(SECOND);
     env
-}
-
-#[test]
-fn secrets_and_settings_are_refused_below_their_level() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_SECRETS - 1, &[]);
-    let remove = Request::Secret(SecretRequest::Remove(ScopedName::new("default", "KEY")));
-    for request in [encrypt("KEY", "first").request, remove, deploy_with_setting("small")] {
-        assert!(env.error(request).to_string().contains("requires a higher feature level"));
-    }
 }
 
 #[test]

@@ -40,8 +40,7 @@ impl Harness {
 
     fn submit_keyed(&mut self, capability: &str, keys: &[&str]) -> Vec<TaskId> {
         let submission = |key: &&str| {
-            let spec =
-                TaskDefinition { idempotency_key: Some((*key).to_owned()), ..task(capability) };
+            let spec = TaskSpec { idempotency_key: Some((*key).to_owned()), ..task(capability) };
             Submission::new(spec, (0, 0, 0))
         };
         let batch: Vec<_> = keys.iter().map(submission).collect();
@@ -155,7 +154,7 @@ fn heartbeat_renews_leases_in_every_shard() {
     }
     env.advance(LEASE_TTL + Duration::from_secs(1));
     for task in &tasks {
-        assert_eq!(env.state(*task), TaskState::Queued, "silence ends them");
+        assert_eq!(env.state(*task), TaskState::Retrying, "silence ends them");
     }
 }
 

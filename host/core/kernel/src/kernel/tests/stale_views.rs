@@ -1,6 +1,6 @@
 //! A node whose view is behind must not give an error that its client takes as final.
 
-use quorate_ledger::{FEATURE_LEVEL_SUPPORTED, NodeUp, ShardCommand};
+use quorate_ledger::{NodeUp, ShardCommand};
 use quorate_types::Token;
 use quorate_types::worker::{OutputPart, WorkerRequest};
 
@@ -38,7 +38,7 @@ fn registration_through_a_node_that_was_declared_down_can_be_retried() {
 
 #[test]
 fn lease_that_the_leader_has_not_applied_yet_has_not_ended() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
+    let mut env = Harness::with_agents(&[]);
     let worker = env.register("echo");
     let task = env.submit("echo");
     let applied = commit_unseen(&mut env, ShardCommand::Assign(vec![assignment(task, worker)]));
@@ -57,12 +57,13 @@ fn lease_that_the_leader_has_not_applied_yet_has_not_ended() {
 
 #[test]
 fn feature_level_that_the_node_has_not_applied_yet_refuses_nothing() {
-    let mut env = Harness::with_agents(&[]);
+    let mut env = Harness::with_empty_log(ShardLayout::ONE, &[], &[NODE]);
     let applied =
         commit_unseen(&mut env, SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SUPPORTED));
 
     let request = env.request(Request::RecordBackup(env.now));
     env.feed(applied);
+    env.lead(true);
 
     assert_eq!(env.response(request), Some(Ok(Reply::Done)));
 }

@@ -1,6 +1,5 @@
 //! Subscriptions at the leader and at the reader's node. The tests count frames and bytes.
 
-use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_types::Token;
 use quorate_types::service::{
     EventQuery, Page, Publication, SUBSCRIPTION_WINDOW_BYTES, StreamId, Topic,
@@ -18,13 +17,13 @@ const READER: SubscriptionId = SubscriptionId(9);
 type Lease = (TaskId, Token);
 
 fn leader(tasks: usize) -> (Harness, Vec<Lease>) {
-    let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
+    let mut env = Harness::with_agents(&[]);
     env.feed(Input::Network(NetworkEvent::PeerUp(PEER)));
     let worker = env.register("echo");
 
     let lease = |_nth| {
         let timeouts = Timeouts { heartbeat_ms: Some(600_000), ..Timeouts::default() };
-        let task = env.submit_spec(TaskDefinition { timeouts, ..task("echo") });
+        let task = env.submit_spec(TaskSpec { timeouts, ..task("echo") });
         let poll = env.take(worker, 0);
         (task, env.leases(poll)[0].lease.token)
     };
@@ -79,7 +78,6 @@ fn size_of(pages: &[Result<Page, RequestError>]) -> u64 {
 /// A node that follows `PEER`, with one subscription. Also returns its number.
 fn follower() -> (Harness, u64) {
     let mut env = Harness::with_members(&[], &[NODE, PEER]);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SUPPORTED));
     env.feed(Input::Network(NetworkEvent::PeerUp(PEER)));
     env.feed(Input::Leadership { group: GroupId::SYSTEM, leader: Some(PEER), term: Term(1) });
     let topic = Box::new(events_of(TaskId::new(0, 1)));

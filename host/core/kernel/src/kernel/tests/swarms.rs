@@ -1,8 +1,6 @@
 //! Broadcasts, mailboxes, direct calls and the leaders of swarms.
 
-use quorate_ledger::{
-    AgentMove, ClusterCommand, FEATURE_LEVEL_DRAINS, FEATURE_LEVEL_SWARMS, NodeUp,
-};
+use quorate_ledger::{AgentMove, ClusterCommand, NodeUp};
 use quorate_membership::Config;
 use quorate_types::DisconnectReason;
 use quorate_types::agent::AgentOptions;
@@ -26,7 +24,6 @@ fn cluster(agents: &[&str], members: &[NodeId]) -> Harness {
     let hosted: Vec<_> = agents.iter().map(|capability| ("default", *capability)).collect();
     let mut env = Harness::with_members(&hosted, members);
     env.lead(true);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SWARMS));
     for capability in agents {
         env.reply(change(true, &format!("{capability}-agent")));
     }
@@ -282,11 +279,7 @@ fn direct_call_names_its_error() {
 }
 
 #[test]
-fn messages_need_the_feature_level_and_only_leaders_need_a_quorum() {
-    let mut old = Harness::with_failure_handling(&["echo"]);
-    for request in [change(true, "echo-agent"), message(Recipients::Agent("a1".into()), "")] {
-        assert!(old.error(request).to_string().contains("feature level"));
-    }
+fn only_messages_to_leaders_need_a_quorum() {
     let mut env = cluster(&["echo"], &[NODE]);
     env.lead(false);
     assert_eq!(notify(&mut env, "hello").delivered, 1);
@@ -346,6 +339,30 @@ fn external_worker_that_joins_by_command_gets_broadcasts_on_its_open_poll() {
     assert_eq!(notify(&mut env, "declared too").delivered, 1);
     let poll = env.take(worker, 3_000);
     assert_eq!(polled(&mut env, poll), [Payload::Inline("declared too".into())]);
+}
+
+#[test]
+fn standing_polls_share_one_encoding_of_a_broadcast_which_keeps_its_place_among_calls() {
+    let mut env = cluster(&[], &[NODE]);
+    let members = ["one", "two"].map(|name| register_member(&mut env, name));
+    notify(&mut env, "first");
+    broadcast(&mut env, Gather::All, "second");
+    env.advance(SECOND / 100);
+    notify(&mut env, "third");
+
+    let [one, two] = members.map(|(agent, incarnation)| {
+        let poll = WorkPoll { is_standing: true, ..WorkPoll::new(agent, incarnation, 4, 500) };
+        let id = env.request(Request::Worker(WorkerRequest::Poll(poll)));
+        let Some(Ok(Reply::Work(work))) = env.response(id) else { panic!("no work") };
+        work
+    });
+    assert_eq!(one.broadcasts[0].head.as_ptr(), two.broadcasts[0].head.as_ptr());
+
+    for mut work in [one, two] {
+        work.decode_broadcasts().expect("valid heads");
+        let inputs: Vec<_> = work.calls.into_iter().map(|call| call.input).collect();
+        assert_eq!(inputs, ["first", "second", "third"].map(|body| Payload::Inline(body.into())));
+    }
 }
 
 #[test]
@@ -417,7 +434,6 @@ fn move_worker(env: &mut Harness, (agent, incarnation): Id, from: NodeId, node: 
 fn waiting_messages_follow_a_worker_and_keep_their_order() {
     let mut env = cluster(&[], &[NODE, PEER]);
     add_peer(&mut env, &[]);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_DRAINS));
     worker_moves::list_members(&mut env, &[NODE, PEER]);
     let worker = register_member(&mut env, "outside");
     notify(&mut env, "1");
@@ -441,4 +457,21 @@ fn waiting_messages_follow_a_worker_and_keep_their_order() {
     let poll = env
         .request(Request::Worker(WorkerRequest::Poll(WorkPoll::new(worker.0, worker.1, 4, 100))));
     assert_eq!(polled(&mut env, poll), ["1", "2", "3", "4"].map(|it| Payload::Inline(it.into())));
+}
+
+#[test]
+fn message_without_a_capability_reaches_only_agents_that_have_one() {
+    let mut env = cluster(&["echo"], &[NODE]);
+    let shop = member(worker_spec("shop", &["refund", "ship"]));
+    let options = AgentOptions { calls: true, ..shop.options.clone() };
+    env.ask(op::register_with_options(Registration { options, ..shop }));
+
+    let report = notify(&mut env, "hello");
+
+    assert_eq!(env.work.len(), 1);
+    assert_eq!(names(&report.missing), ["shop"]);
+    assert_eq!(
+        report.missing[0].reason,
+        "the message names no capability; name one of: refund, ship"
+    );
 }

@@ -1,6 +1,6 @@
 //! One idempotency key makes one task, while the leaders of two shards change or fall silent.
 
-use quorate_ledger::{FEATURE_LEVEL_SUPPORTED, ShardCommand};
+use quorate_ledger::ShardCommand;
 
 use super::*;
 use crate::frame::{Operation, Response};
@@ -17,7 +17,6 @@ fn two_leaders() -> Harness {
     let mut env = Harness::with_layout(layout(), &[], &[NODE, PEER]);
     env.feed(Input::Network(NetworkEvent::PeerUp(PEER)));
     env.lead(true);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SUPPORTED));
     env.feed(Input::Leadership { group: OTHER, leader: Some(PEER), term: Term(2) });
     env
 }
@@ -67,7 +66,7 @@ fn new_arbiter_finds_the_task_that_its_predecessor_allowed() {
     answer(&mut env, |it| *it == Operation::Barrier, Response::Barrier(committed));
     assert_eq!(env.response(id), None);
 
-    env.apply_in(OTHER, ShardCommand::Submit(vec![submission(OWN, OTHER)]));
+    env.apply_in(OTHER, ShardCommand::submit(vec![submission(OWN, OTHER)]));
     assert_conflict(&mut env, id);
 }
 

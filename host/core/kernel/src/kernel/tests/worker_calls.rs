@@ -1,13 +1,9 @@
 //! Calls to external workers: delivery, replies, limits, cancellation and dead workers.
 
-use quorate_ledger::FEATURE_LEVEL_WORKERS;
 use quorate_types::LoadSample;
 use quorate_types::agent::AgentOptions;
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
-use quorate_types::worker::{
-    FEATURE_LEVEL_HANDLERS, OutputPart, PolledWork, WorkPoll, WorkerCall, WorkerCallId,
-    WorkerRequest,
-};
+use quorate_types::worker::{OutputPart, Work, WorkPoll, WorkerCall, WorkerCallId, WorkerRequest};
 
 use super::*;
 use crate::frame::{CallFrame, CallUpdate, Pull, RelayFrame, Sighting};
@@ -31,7 +27,7 @@ fn poll(env: &mut Harness, (agent, incarnation): Worker, running: &[WorkerCallId
     env.request(Request::Worker(WorkerRequest::Poll(poll)))
 }
 
-fn work(env: &mut Harness, id: ApiRequestId) -> PolledWork {
+fn work(env: &mut Harness, id: ApiRequestId) -> Work {
     let reply = env.response(id).expect("answered").expect("not refused");
     let Reply::Work(work) = reply else { panic!("{reply:?}") };
     work
@@ -64,7 +60,7 @@ fn from_peer(env: &mut Harness, frame: &CallFrame) -> Vec<CallFrame> {
 
 #[test]
 fn reply_reaches_the_caller_once_and_without_the_log() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     let worker = register(&mut env, "w", 1);
     let before = env.index(GroupId::SYSTEM);
     start(&mut env, 1, false);
@@ -85,7 +81,7 @@ fn reply_reaches_the_caller_once_and_without_the_log() {
 
 #[test]
 fn slots_limit_the_running_and_the_queued_calls() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     let worker = register(&mut env, "w", 2);
     let start = |env: &mut Harness, id| {
         let (spec, (agent, incarnation)) = (Box::new(call("echo")), worker);
@@ -105,7 +101,7 @@ fn slots_limit_the_running_and_the_queued_calls() {
 
 #[test]
 fn cancelled_and_expired_calls_end_the_poll_and_refuse_replies() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     let worker = register(&mut env, "w", 1);
     start(&mut env, 1, false);
     start(&mut env, 2, false);
@@ -114,10 +110,7 @@ fn cancelled_and_expired_calls_end_the_poll_and_refuse_replies() {
     let watching = poll(&mut env, worker, &[first]);
     assert!(env.response(watching).is_none());
     env.feed(Input::CancelCall(CallId(1)));
-    assert_eq!(
-        work(&mut env, watching),
-        PolledWork { cancelled: vec![first], ..PolledWork::default() }
-    );
+    assert_eq!(work(&mut env, watching), Work { cancelled: vec![first], ..Work::default() });
     assert!(is_refused(&mut env, first));
 
     let spec = Box::new(CallSpec { idempotent: false, ..call("echo") });
@@ -133,7 +126,7 @@ fn failure_policy_retries_only_what_is_safe_and_retryable() {
     for (idempotent, retry, is_retried) in
         [(true, true, true), (true, false, false), (false, true, false)]
     {
-        let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+        let mut env = Harness::with_agents(&[]);
         let worker = register(&mut env, "w", 1);
         start(&mut env, 1, idempotent);
         let first = take_one(&mut env, worker).id;
@@ -162,7 +155,7 @@ fn serve(env: &mut Harness, worker: Worker, seconds: u32) -> Vec<WorkerCall> {
 
 #[test]
 fn calls_leave_a_dead_worker_unless_they_may_have_run() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     let dead = register(&mut env, "dead", 2);
     for (id, idempotent) in [(1, false), (2, true), (3, false)] {
         start(&mut env, id, idempotent);
@@ -187,7 +180,7 @@ fn calls_leave_a_dead_worker_unless_they_may_have_run() {
 
 #[test]
 fn worker_that_does_not_poll_is_passed_over() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     register(&mut env, "absent", 4);
     start(&mut env, 1, false);
     let live = register(&mut env, "live", 4);
@@ -196,9 +189,10 @@ fn worker_that_does_not_poll_is_passed_over() {
 
 #[test]
 fn another_node_pulls_calls_and_returns_those_that_missed_their_poll() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     let worker = register(&mut env, "w", 1);
-    let pull = Pull { poll: 7, worker, max: 1, running: Vec::new(), confirm: true };
+    let pull =
+        Pull { poll: 7, worker, max: 1, running: Vec::new(), confirm: true, feeds_stream: false };
     let handed = |frames: Vec<CallFrame>| match &frames[..] {
         [CallFrame::Relay(RelayFrame::Hand { poll: 7, calls, .. })] => calls.clone(),
         other => panic!("{other:?}"),
@@ -212,14 +206,20 @@ fn another_node_pulls_calls_and_returns_those_that_missed_their_poll() {
     from_peer(&mut env, &CallFrame::Relay(RelayFrame::Return(vec![id])));
     assert_eq!(take_one(&mut env, worker).id, id);
 
-    let late = RelayFrame::Hand { poll: 7, calls, cancelled: Vec::new(), heads: Vec::new() };
+    let late = RelayFrame::Hand {
+        poll: 7,
+        calls,
+        cancelled: Vec::new(),
+        heads: Vec::new(),
+        broadcasts: Vec::new(),
+    };
     let sent = from_peer(&mut env, &CallFrame::Relay(late));
     assert!(matches!(&sent[..], [CallFrame::Relay(RelayFrame::Return(ids))] if *ids == [id]));
 }
 
 #[test]
 fn steady_calls_do_not_starve_tasks() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     let worker = register(&mut env, "w", 1);
     env.submit("echo");
     (1..=3).for_each(|id| start(&mut env, id, false));
@@ -238,7 +238,7 @@ fn steady_calls_do_not_starve_tasks() {
 
 #[test]
 fn load_is_measured_unless_the_worker_reports_it() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     let worker = register(&mut env, "w", 2);
     let load_after_call = |env: &mut Harness, id| {
         start(env, id, false);
@@ -253,8 +253,7 @@ fn load_is_measured_unless_the_worker_reports_it() {
 }
 
 fn newest_with_call() -> (Harness, Worker, WorkerCallId) {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_HANDLERS));
+    let mut env = Harness::with_agents(&[]);
     let worker = register(&mut env, "w", 1);
     start(&mut env, 1, false);
     let call = take_one(&mut env, worker).id;
@@ -340,7 +339,7 @@ fn call_that_cannot_be_deferred_ends_at_once() {
 
 #[test]
 fn calls_pass_over_a_worker_that_polls_only_for_leases() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     let (stuck, free) = (register(&mut env, "stuck", 1), register(&mut env, "free", 4));
     let only_leases = WorkPoll { max_calls: Some(0), ..WorkPoll::new(stuck.0, stuck.1, 1, 3_000) };
     let only_leases = env.request(Request::Worker(WorkerRequest::Poll(only_leases)));
@@ -359,7 +358,7 @@ fn poll_for_nothing(env: &mut Harness, (agent, incarnation): Worker) -> ApiReque
 
 #[test]
 fn draining_worker_attracts_no_calls_and_gives_up_its_queue() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     let draining = register(&mut env, "draining", 16);
     start(&mut env, 1, false);
     let running = take_one(&mut env, draining);
@@ -384,7 +383,7 @@ fn draining_worker_attracts_no_calls_and_gives_up_its_queue() {
 
 #[test]
 fn draining_worker_refuses_a_router_that_has_not_heard_of_it() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     let (agent, incarnation) = register(&mut env, "draining", 4);
     poll_for_nothing(&mut env, (agent, incarnation));
 
@@ -397,7 +396,7 @@ fn draining_worker_refuses_a_router_that_has_not_heard_of_it() {
 
 #[test]
 fn paused_worker_gets_calls_once_it_asks_for_work_again() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     let worker = register(&mut env, "w", 1);
     let paused = poll_for_nothing(&mut env, worker);
     start(&mut env, 1, false);
@@ -414,7 +413,7 @@ fn pause_is_reported_to_peers_and_ends_unless_it_is_repeated() {
         let is_pause = |frame: &_| matches!(frame, ControlFrame::Seen(all) if all[0].is_paused);
         env.take_frames().iter().any(is_pause)
     };
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     env.feed(Input::Network(NetworkEvent::PeerUp(PEER)));
     let (agent, incarnation) = register(&mut env, "w", 1);
 
@@ -433,7 +432,7 @@ fn pause_is_reported_to_peers_and_ends_unless_it_is_repeated() {
 
 #[test]
 fn stopping_node_notes_the_pause_of_a_worker_whose_poll_it_refuses() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     let worker @ (agent, _incarnation) = register(&mut env, "w", 1);
     env.feed(Input::Stopping);
 
@@ -445,19 +444,32 @@ fn stopping_node_notes_the_pause_of_a_worker_whose_poll_it_refuses() {
 }
 
 #[test]
+fn new_credits_end_a_pause_at_once() {
+    let mut env = Harness::with_agents(&[]);
+    let worker @ (agent, incarnation) = register(&mut env, "w", 1);
+    poll_for_nothing(&mut env, worker);
+
+    let mut credits = WorkPoll { is_standing: true, ..WorkPoll::new(agent, incarnation, 1, 500) };
+    credits.holding = Some(Vec::new());
+    let credits = env.request(Request::Worker(WorkerRequest::Poll(credits)));
+    start(&mut env, 1, false);
+    assert_eq!(work(&mut env, credits).calls.len(), 1);
+}
+
+#[test]
 fn drain_ends_the_polls_that_can_take_calls() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     let worker @ (agent, incarnation) = register(&mut env, "w", 4);
     let earlier = poll(&mut env, worker, &[]);
 
     let paused = poll_for_nothing(&mut env, worker);
-    assert_eq!(work(&mut env, earlier), PolledWork::default());
+    assert_eq!(work(&mut env, earlier), Work::default());
 
-    // The node polls for a pushed response by itself, so that poll does not end the pause.
-    let pushed = WorkPoll { is_standing: true, ..WorkPoll::new(agent, incarnation, 4, 500) };
-    let pushed = env.request(Request::Worker(WorkerRequest::Poll(pushed)));
+    // The node polls for standing credits by itself, so that poll does not end the pause.
+    let standing = WorkPoll { is_standing: true, ..WorkPoll::new(agent, incarnation, 4, 500) };
+    let standing = env.request(Request::Worker(WorkerRequest::Poll(standing)));
     start(&mut env, 1, false);
-    assert_eq!(work(&mut env, pushed), PolledWork::default());
+    assert_eq!(work(&mut env, standing), Work::default());
     assert!(env.response(paused).is_none());
 
     let reply = env.reply(Request::AgentRouting(vec![agent]));
@@ -466,7 +478,7 @@ fn drain_ends_the_polls_that_can_take_calls() {
 
 #[test]
 fn only_the_node_that_holds_a_call_cancels_it() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     env.feed(Input::Network(NetworkEvent::PeerUp(PEER)));
     let worker = register(&mut env, "w", 1);
     let elsewhere = WorkerCallId { node: PEER, agent: worker.0, nonce: 2 };
@@ -481,14 +493,20 @@ fn only_the_node_that_holds_a_call_cancels_it() {
         panic!("the call's node must be asked");
     };
     let cancelled = vec![elsewhere];
-    let answer = RelayFrame::Hand { poll, calls: Vec::new(), cancelled, heads: Vec::new() };
+    let answer = RelayFrame::Hand {
+        poll,
+        calls: Vec::new(),
+        cancelled,
+        heads: Vec::new(),
+        broadcasts: Vec::new(),
+    };
     from_peer(&mut env, &CallFrame::Relay(answer));
     assert_eq!(work(&mut env, open).cancelled, [elsewhere]);
 }
 
 #[test]
 fn full_worker_gives_a_node_whose_calls_have_waited_an_equal_share() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     let (agent, incarnation) = register(&mut env, "w", 1);
     (1..=10).for_each(|id| start(&mut env, id, false));
 
@@ -505,7 +523,7 @@ fn full_worker_gives_a_node_whose_calls_have_waited_an_equal_share() {
 
 #[test]
 fn workers_own_reply_does_not_end_its_poll() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let mut env = Harness::with_agents(&[]);
     let worker = register(&mut env, "w", 2);
     start(&mut env, 1, false);
     let first = take_one(&mut env, worker).id;

@@ -21,13 +21,11 @@ fn start(env: &mut Harness, node: NodeId, boot: u64) {
 fn with_lease() -> (Harness, Worker, TaskId) {
     let mut env = Harness::with_members(&[], &[NODE, HOME, PEER]);
     env.lead(true);
-    env.apply(SystemCommand::RaiseFeatureLevel(quorate_ledger::FEATURE_LEVEL_SUPPORTED));
     [HOME, PEER].into_iter().for_each(|node| start(&mut env, node, 1));
     let spec = AgentSpec { node_incarnation: Incarnation(1), ..worker_spec("outside", &["echo"]) };
     let registered = env.apply(SystemCommand::RegisterAgent(AgentSpec { node: HOME, ..spec }));
     let Outcome::Registered(agent, incarnation) = registered else { panic!("{registered:?}") };
-    let spec =
-        TaskDefinition { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
+    let spec = TaskSpec { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
     let submission = Submission { counts_lost: true, ..Submission::new(spec, (1, 1, 1)) };
     let task = env.submit_all(vec![submission])[0];
     env.apply(ShardCommand::Assign(vec![assignment(task, (agent, incarnation))]));
@@ -168,7 +166,7 @@ fn restart_ends_the_drain_of_a_stop_but_not_that_of_an_operator() {
 
 #[test]
 fn drained_node_answers_calls_without_another_agent_while_its_tasks_run() {
-    let mut env = Harness::at_level(quorate_ledger::FEATURE_LEVEL_SUPPORTED, &["flow", "tool"]);
+    let mut env = Harness::with_agents(&["flow", "tool"]);
     list_members(&mut env, &[NODE]);
     env.submit("flow");
     env.apply(SystemCommand::Cluster(ClusterCommand::Drain(NODE, true)));

@@ -5,12 +5,11 @@ mod restricted;
 use quorate_types::agent::AgentQuery;
 use std::collections::{BTreeSet, VecDeque};
 
-use quorate_ledger::{FEATURE_LEVEL_SUPPORTED, FEATURE_LEVEL_WORKERS};
 use quorate_types::DisconnectReason;
 use quorate_types::access::Joiner;
 use quorate_types::kv::{AGENT_KEY_PREFIX, KvOperation, KvRequest, Op, Value};
 use quorate_types::limits::KV_VALUE_BYTES_MAX;
-use quorate_types::member::{MemberRequest, NewLevel, NewVoters, NodeRequest, NodeRole};
+use quorate_types::member::{MemberRequest, NewVoters, NodeRequest, NodeRole};
 use quorate_types::progress::Progress;
 
 use super::*;
@@ -72,15 +71,10 @@ impl Nodes {
             }
         }
         nodes.advance(SECOND);
-        nodes.raise(FEATURE_LEVEL_WORKERS);
         nodes.add_worker(HOST);
         nodes.add_worker(PLAIN);
         nodes.advance(SECOND);
         nodes
-    }
-
-    fn raise(&mut self, level: u32) {
-        self.reply(NODE, Request::Membership(MemberRequest::Level(NewLevel { to: Some(level) })));
     }
 
     fn config(&self, node: NodeId) -> KernelConfig {
@@ -271,7 +265,7 @@ impl Nodes {
         node: NodeId,
         (agent, incarnation): Worker,
         holding: Option<Vec<quorate_types::Token>>,
-    ) -> Vec<LeasedTask> {
+    ) -> Vec<LeaseGrant> {
         let reply =
             self.reply(node, Request::Take { agent, incarnation, max: 1, wait_ms: 0, holding });
         let Reply::Leases(grants) = reply else { panic!("{reply:?}") };
@@ -483,7 +477,6 @@ fn absent_worker_blocks_nothing_and_is_removed_in_time() {
     let before = nodes.now;
     nodes.reply(NODE, apply_policy("balancer", "round-robin", Plan::default(), false));
     assert_eq!((nodes.now, &nodes.prepared), (before, &SERVERS.into()));
-    nodes.raise(FEATURE_LEVEL_SUPPORTED);
     nodes.cut.clear();
     nodes.advance(REMOVE_AFTER - 5 * SECOND);
     assert_eq!(nodes.kernels[&HOST].view().policy("balancer"), nodes.system().policy("balancer"));
@@ -579,7 +572,6 @@ fn idle_workers_exchange_few_frames_whatever_the_servers_commit() {
 #[test]
 fn only_a_node_with_a_replica_gets_the_secrets_that_it_names() {
     let mut nodes = Nodes::new(ShardLayout::ONE);
-    nodes.raise(FEATURE_LEVEL_SUPPORTED);
     nodes.advance(SECOND);
     for name in ["KEY", "OTHER"] {
         let value = nodes.ask(PLAIN, secrets::encrypt(name, "hunter2"));
@@ -605,7 +597,6 @@ fn only_a_node_with_a_replica_gets_the_secrets_that_it_names() {
 fn stopping_node_waits_for_calls_that_wait_for_a_busy_agent_elsewhere() {
     const CALLS: usize = 100;
     let mut nodes = Nodes::new(ShardLayout::ONE);
-    nodes.raise(FEATURE_LEVEL_SUPPORTED);
 
     // The agent's slots and queue hold only a few of these. The last call has no agent at all.
     for (id, capability) in (1..).zip(std::iter::repeat_n("echo", CALLS).chain(["nobody"])) {

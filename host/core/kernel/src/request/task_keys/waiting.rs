@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
-use quorate_types::TaskDefinition;
+use quorate_types::TaskSpec;
 
 use crate::message::PendingId;
 
 /// The hash of a fairness key or a session. A collision only makes a submission wait.
 pub(super) type OrderKey = u64;
 
-pub(super) fn order_keys(spec: &TaskDefinition) -> impl Iterator<Item = OrderKey> {
+pub(super) fn order_keys(spec: &TaskSpec) -> impl Iterator<Item = OrderKey> {
     let session = spec.session.as_ref().map(|session| &session.name);
     let names = spec.fairness_key.iter().chain(session);
     names.map(|name| {

@@ -7,13 +7,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_types::http::traceparent;
+use quorate_types::broadcast::{BroadcastDelivery, BroadcastHead};
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::rng::Rng;
 use quorate_types::span::SpanId;
 use quorate_types::time::micros;
 use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCall, WorkerCallId};
-use quorate_types::{AgentId, NodeId, Payload, Time, TraceId};
+use quorate_types::{AgentId, NodeId, Time, TraceId};
 
 use super::{CALL_OVERHEAD_BYTES, HELD_BYTES_MAX, Worker, WorkerCalls};
 use crate::context::Ctx;
@@ -27,7 +27,7 @@ pub(crate) struct OneWay {
     pub(crate) received_at: Time,
     pub(crate) deadline: Time,
     pub(crate) swarm: Option<String>,
-    /// Without one, the message is for the first capability of each member.
+    /// Without one, the message is for the only capability of each member.
     pub(crate) capability: Option<String>,
     pub(crate) content_type: String,
     pub(crate) body: Bytes,
@@ -39,10 +39,62 @@ impl OneWay {
     pub(super) const fn size(&self) -> usize {
         self.body.len() + self.content_type.len() + CALL_OVERHEAD_BYTES
     }
+
+    fn head(&self) -> BroadcastHead {
+        BroadcastHead {
+            swarm: self.swarm.clone(),
+            capability: self.capability.clone(),
+            content_type: self.content_type.clone(),
+            trace: self.trace,
+            parent: self.parent,
+        }
+    }
 }
 
-/// A message with the nonce of its call ids.
-pub(super) type Shared = Arc<(u64, OneWay)>;
+/// A message that the queues of all members share.
+#[derive(Debug)]
+pub(super) struct Stored {
+    /// The nonce of its call ids.
+    nonce: u64,
+    message: OneWay,
+    encoded_head: Bytes,
+}
+
+pub(super) type Shared = Arc<Stored>;
+
+impl Stored {
+    fn id(&self, cx: &Ctx<'_>, agent: AgentId) -> WorkerCallId {
+        WorkerCallId { node: cx.config.node, agent, nonce: self.nonce }
+    }
+
+    fn deadline_ms(&self, cx: &Ctx<'_>) -> u64 {
+        micros(self.message.deadline.since(cx.now.mono)) / 1000
+    }
+
+    /// The form for a stream, which copies nothing.
+    pub(super) fn delivery(
+        &self,
+        cx: &Ctx<'_>,
+        agent: AgentId,
+        after_calls: usize,
+    ) -> BroadcastDelivery {
+        BroadcastDelivery {
+            after_calls,
+            id: self.id(cx, agent),
+            deadline_ms: self.deadline_ms(cx),
+            head: self.encoded_head.clone(),
+            body: self.message.body.clone(),
+        }
+    }
+
+    /// The form for any other poll.
+    pub(super) fn call(&self, cx: &Ctx<'_>, agent: AgentId) -> WorkerCall {
+        let first = || cx.view.agent(agent)?.spec.capabilities.names().first().cloned();
+        let mut head = self.message.head();
+        head.capability = head.capability.or_else(first);
+        head.into_call(self.id(cx, agent), self.message.body.clone(), self.deadline_ms(cx))
+    }
+}
 
 /// The totals over all queues.
 #[derive(Debug, Default)]
@@ -55,8 +107,8 @@ pub(super) struct Totals {
 
 impl Totals {
     pub(super) fn release(&mut self, message: Shared) {
-        if let Some((_nonce, last)) = Arc::into_inner(message) {
-            self.bytes -= last.size();
+        if let Some(last) = Arc::into_inner(message) {
+            self.bytes -= last.message.size();
         }
     }
 }
@@ -72,13 +124,13 @@ pub(super) struct Queue {
 
 impl Queue {
     /// Returns false if the queue is full.
-    pub(super) fn push(&mut self, message: &Shared) -> bool {
-        let bytes = self.bytes + message.1.body.len();
+    pub(super) fn push(&mut self, shared: &Shared) -> bool {
+        let bytes = self.bytes + shared.message.body.len();
         if self.waiting.len() + self.handed.len() >= EXCHANGE_ITEMS_MAX || bytes > BYTES_MAX {
             return false;
         }
         self.bytes = bytes;
-        self.waiting.push_back(Arc::clone(message));
+        self.waiting.push_back(Arc::clone(shared));
         true
     }
 
@@ -87,48 +139,31 @@ impl Queue {
     }
 
     pub(super) fn oldest(&self) -> Option<&OneWay> {
-        self.waiting.front().map(|message| &message.1)
+        self.waiting.front().map(|shared| &shared.message)
     }
 
     /// Hands the oldest message to a poll at `node`, or drops it if it has expired.
-    pub(super) fn hand(
-        &mut self,
-        cx: &Ctx<'_>,
-        totals: &mut Totals,
-        (agent, first_capability): (AgentId, Option<&String>),
-        node: NodeId,
-    ) -> Option<WorkerCall> {
+    pub(super) fn hand(&mut self, now: Time, totals: &mut Totals, node: NodeId) -> Option<&Stored> {
         let shared = self.waiting.pop_front()?;
-        let (nonce, message) = &*shared;
-        if message.deadline <= cx.now.mono {
+        if shared.message.deadline <= now {
             totals.dropped += 1;
             self.release(totals, shared);
             return None;
         }
-        let call = WorkerCall {
-            id: WorkerCallId { node: cx.config.node, agent, nonce: *nonce },
-            input: Payload::Inline(message.body.clone()),
-            content_type: message.content_type.clone(),
-            capabilities: Vec::from_iter(message.capability.as_ref().or(first_capability).cloned()),
-            deadline_ms: micros(message.deadline.since(cx.now.mono)) / 1000,
-            attempt: 1,
-            trace: message.trace,
-            traceparent: message.parent.map(|span| traceparent(message.trace, span.0)),
-            reply: false,
-            swarm: message.swarm.clone(),
-        };
+
         self.handed.push_back((node, shared));
-        Some(call)
+        self.handed.back().map(|(_node, shared)| &**shared)
     }
 
     fn remove_handed(&mut self, node: NodeId, nonce: u64) -> Option<Shared> {
-        let at = self.handed.iter().position(|(to, message)| (*to, message.0) == (node, nonce))?;
+        let at =
+            self.handed.iter().position(|(to, shared)| (*to, shared.nonce) == (node, nonce))?;
         self.handed.remove(at).map(|(_node, message)| message)
     }
 
-    fn release(&mut self, totals: &mut Totals, message: Shared) {
-        self.bytes -= message.1.body.len();
-        totals.release(message);
+    fn release(&mut self, totals: &mut Totals, shared: Shared) {
+        self.bytes -= shared.message.body.len();
+        totals.release(shared);
     }
 
     /// Forgets a message that has reached its worker. Returns whether `node` had it.
@@ -144,9 +179,9 @@ impl Queue {
     /// Drops the messages whose deadline is not after `now`.
     pub(super) fn expire(&mut self, totals: &mut Totals, now: Time) {
         let mut expired = Vec::new();
-        let mut is_live = |message: &Shared| {
-            expired.extend((message.1.deadline <= now).then(|| Arc::clone(message)));
-            now < message.1.deadline
+        let mut is_live = |shared: &Shared| {
+            expired.extend((shared.message.deadline <= now).then(|| Arc::clone(shared)));
+            now < shared.message.deadline
         };
         self.waiting.retain(&mut is_live);
         self.handed.retain(|(_node, message)| is_live(message));
@@ -180,7 +215,10 @@ impl WorkerCalls {
             return None;
         }
         self.one_way.bytes += message.size();
-        let (message, mut full) = (Arc::new((rng.next_u64() | 1, message)), Vec::new());
+        let encoded_head = message.head().encode();
+        let message = Arc::new(Stored { nonce: rng.next_u64() | 1, message, encoded_head });
+
+        let mut full = Vec::new();
         for &worker in workers {
             let inbox = self.inbox(cx.now.mono, worker);
             if !inbox.one_way.push(&message) {
@@ -205,9 +243,9 @@ impl WorkerCalls {
         for (worker, inbox) in
             self.inboxes.iter_mut().filter(|(worker, _inbox)| is_wanted(worker.0))
         {
-            while let Some(message) = inbox.one_way.waiting.pop_front() {
-                taken.push((*worker, message.1.clone()));
-                inbox.one_way.release(&mut self.one_way, message);
+            while let Some(shared) = inbox.one_way.waiting.pop_front() {
+                taken.push((*worker, shared.message.clone()));
+                inbox.one_way.release(&mut self.one_way, shared);
             }
         }
         taken

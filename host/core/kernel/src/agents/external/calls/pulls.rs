@@ -2,7 +2,7 @@
 
 use quorate_types::http::traceparent;
 use quorate_types::time::micros;
-use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCall, WorkerCallId};
+use quorate_types::worker::{EXCHANGE_ITEMS_MAX, Work, WorkerCall, WorkerCallId};
 use quorate_types::{AgentId, Incarnation, NodeId, Time};
 
 use super::{Inbox, Worker, WorkerCalls, held_size, is_one_way, slots_of};
@@ -58,9 +58,8 @@ impl WorkerCalls {
         let mut bytes = 0;
         let mut late = Vec::new();
         let mut heads = Vec::new();
-        let capability =
-            cx.view.agent(worker.0).and_then(|it| it.spec.capabilities.names().first());
-        while calls.len() < max && bytes < HAND_BYTES_MAX {
+        let mut broadcasts = Vec::new();
+        while calls.len() + broadcasts.len() < max && bytes < HAND_BYTES_MAX {
             let next = inbox.queued.front().and_then(|it| Some((*it, self.table.get_mut(it)?)));
             // The two queues are merged in their order of arrival.
             if let Some(message) = inbox.one_way.oldest()
@@ -69,8 +68,16 @@ impl WorkerCalls {
                     .is_none_or(|(_nonce, call)| message.received_at <= call.received_at)
             {
                 let size = message.size();
-                let call = inbox.one_way.hand(cx, &mut self.one_way, (worker.0, capability), node);
-                calls.extend(call.inspect(|_call| bytes += size));
+                let Some(handed) = inbox.one_way.hand(now, &mut self.one_way, node) else {
+                    continue;
+                };
+
+                bytes += size;
+                if pull.feeds_stream {
+                    broadcasts.push(handed.delivery(cx, worker.0, calls.len()));
+                } else {
+                    calls.push(handed.call(cx, worker.0));
+                }
                 continue;
             }
             let can_start = |nonce| is_one_way(nonce) || inbox.running.len() < slots;
@@ -107,11 +114,12 @@ impl WorkerCalls {
 
         // The worker knows of its own replies, so those do not end its poll.
         let is_news = |id: &WorkerCallId| !inbox.replied.contains(&id.nonce);
-        let is_answered = !calls.is_empty() || cancelled.iter().any(is_news);
+        let is_answered =
+            !calls.is_empty() || !broadcasts.is_empty() || cancelled.iter().any(is_news);
         if is_answered {
             inbox.pulls.remove(at);
             inbox.active_at = now;
-            RelayFrame::Hand { poll, calls, cancelled, heads }.send(cx, node);
+            RelayFrame::Hand { poll, calls, cancelled, heads, broadcasts }.send(cx, node);
         }
         late.into_iter().for_each(|nonce| self.refuse_as_late(cx, nonce));
         is_answered
@@ -140,8 +148,8 @@ impl WorkerCalls {
         inbox.active_at = now;
         let at = inbox.pulls.len() - 1;
         if !self.answer_pull(cx, worker, at) && confirm {
-            RelayFrame::Hand { poll, calls: Vec::new(), cancelled: Vec::new(), heads: Vec::new() }
-                .send(cx, from);
+            let Work { calls, cancelled, heads, broadcasts, .. } = Work::default();
+            RelayFrame::Hand { poll, calls, cancelled, heads, broadcasts }.send(cx, from);
         }
     }
 

@@ -10,7 +10,6 @@ use crate::frame::RevocationFrame;
 
 fn newest(layout: ShardLayout) -> Nodes {
     let mut nodes = Nodes::new(layout);
-    nodes.raise(FEATURE_LEVEL_SUPPORTED);
     nodes.advance(SECOND);
     nodes
 }
@@ -42,10 +41,8 @@ fn forged_request(group: Option<GroupId>, request: Request) -> ControlFrame {
 fn restricted_worker_works_in_its_namespace_and_names_a_server_for_the_rest() {
     for layout in layouts() {
         let mut nodes = newest(layout);
-        let foreign = Submission::new(
-            TaskDefinition { namespace: "other".to_owned(), ..task("echo") },
-            (9, 9, 9),
-        );
+        let foreign =
+            Submission::new(TaskSpec { namespace: "other".to_owned(), ..task("echo") }, (9, 9, 9));
         let hidden =
             nodes.ask(NODE, op::submit(vec![foreign.clone()]))[0].as_ref().expect("accepted").id;
         for node in [HOST, PLAIN] {

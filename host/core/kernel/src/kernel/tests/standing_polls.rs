@@ -1,8 +1,7 @@
 //! The offers of standing polls, and the journal that goes with a lease.
 
-use quorate_ledger::{FEATURE_LEVEL_BATCHES, ShardCommand};
+use quorate_ledger::ShardCommand;
 use quorate_types::agent::AgentOptions;
-use quorate_types::feature_level::FEATURE_LEVEL_REPLAY;
 use quorate_types::worker::{Deferral, WorkPoll, WorkerRequest};
 use quorate_types::workflow::{EntryContent, JournalWrite, NewEntry};
 
@@ -25,7 +24,6 @@ fn offers(env: &mut Harness) -> Vec<u32> {
 fn follower() -> (Harness, Worker, TaskId) {
     let mut env = Harness::with_members(&[], &[NODE, LEADER]);
     env.lead(true);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_BATCHES));
     let spec = AgentSpec { slots: 4, ..worker_spec("w", &["echo"]) };
     let options = AgentOptions { calls: true, ..AgentOptions::default() };
     let worker = env.ask(op::register_with_options(Registration { options, ..spec.into() }));
@@ -74,7 +72,7 @@ fn standing_offer_is_refilled_by_a_result_and_withdrawn_with_its_poll() {
 
 #[test]
 fn standing_poll_ends_without_a_barrier() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::with_agents(&[]);
     let worker = env.register("echo");
     env.barriers = 0;
 
@@ -84,7 +82,7 @@ fn standing_poll_ends_without_a_barrier() {
 }
 
 /// Records a step of this size, and returns the task's next lease.
-fn lease_after_step(env: &mut Harness, lease: &LeaseView, bytes: usize) -> LeasedTask {
+fn lease_after_step(env: &mut Harness, lease: &LeaseView, bytes: usize) -> LeaseGrant {
     let LeaseView { task, token, agent, incarnation, .. } = *lease;
     let step =
         EntryContent::Step { result: Ok(Payload::Inline(vec![0; bytes].into())), took_ms: 0 };
@@ -105,8 +103,23 @@ fn lease_after_step(env: &mut Harness, lease: &LeaseView, bytes: usize) -> Lease
 }
 
 #[test]
+fn lower_credits_end_the_earlier_ones_and_their_offer() {
+    let (mut env, worker @ (agent, incarnation), _task) = follower();
+    let earlier = poll(&mut env, worker, true);
+    assert_eq!(offers(&mut env), [4]);
+
+    let mut lower = WorkPoll { is_standing: true, ..WorkPoll::new(agent, incarnation, 4, 400) };
+    lower.holding = Some(Vec::new());
+    lower.max_leases = Some(0);
+    env.request(Request::Worker(WorkerRequest::Poll(lower)));
+
+    assert!(env.response(earlier).is_some());
+    assert_eq!(offers(&mut env), [0]);
+}
+
+#[test]
 fn first_delivery_of_a_lease_carries_a_short_journal() {
-    let mut env = Harness::at_level(FEATURE_LEVEL_REPLAY, &[]);
+    let mut env = Harness::with_agents(&[]);
     let worker @ (agent, incarnation) = env.register("echo");
     let task = env.submit("echo");
     let id = poll(&mut env, worker, false);
