@@ -1,0 +1,104 @@
+//! The pauses between the tries of a step.
+
+use std::time::Duration;
+
+use quorate_types::Time;
+
+use super::Scheduler;
+use crate::failure::Failure;
+use crate::run::history::retry_timer;
+use crate::run::journal::{Addition, Content};
+use crate::run::operation::{OperationId, Phase};
+use crate::run::waits::Notice;
+
+/// A longer pause is a sleep in the journal, so that it holds no slot.
+const IN_SLOT_MAX: Duration = Duration::from_secs(1);
+
+pub(super) enum Pause {
+    /// The step keeps running, and is tried again at this time.
+    InSlot(Time),
+    /// The sleep `timer` is the last of this many additions, which have yet to be committed.
+    Recording { timer: String, additions: usize, length: Duration },
+}
+
+impl Scheduler {
+    /// Counts a failed try. Returns whether another follows.
+    pub(super) fn pause_before_retry(&mut self, id: OperationId, error: &Failure) -> bool {
+        let operation = &mut self.operations[id];
+        let length = operation.options.pause(operation.tries);
+        operation.tries = operation.tries.saturating_add(1);
+        let Some(length) = length.filter(|_length| error.retry && self.ending.is_none()) else {
+            return false;
+        };
+
+        // A step that backs off is interrupted by a graceful cancel, and gets no further try.
+        let leaves_slot =
+            length > IN_SLOT_MAX || self.cancellation.is_pending() || self.wants_handover();
+        let pause = if leaves_slot {
+            let timer = self.add_retry_timer(id, length);
+            Pause::Recording { timer, additions: self.journal.added(), length }
+        } else {
+            Pause::InSlot(self.now + length)
+        };
+        self.running.entry(id).and_modify(|step| step.pause = Some(pause));
+        true
+    }
+
+    /// Ends the pauses that are over. Returns the time at which the next one is.
+    pub(in crate::run) fn resume_steps(&mut self) -> Option<Time> {
+        let mut next: Option<Time> = None;
+        let mut recorded = Vec::new();
+
+        for (id, step) in &mut self.running {
+            let resume_at = match step.pause.take() {
+                None => continue,
+                Some(Pause::InSlot(at)) => at,
+                Some(Pause::Recording { timer, additions, length }) => {
+                    if self.journal.committed() < additions {
+                        step.pause = Some(Pause::Recording { timer, additions, length });
+                        continue;
+                    }
+                    if self.journal.entries().contains_key(&timer) {
+                        recorded.push((*id, timer));
+                        continue;
+                    }
+                    // The cluster drops a note for which the journal has no space.
+                    self.now + length
+                }
+            };
+
+            if resume_at > self.now {
+                step.pause = Some(Pause::InSlot(resume_at));
+                next = Some(next.map_or(resume_at, |next| next.min(resume_at)));
+            } else {
+                for wait in &self.operations[*id].waits {
+                    self.waits.notify(*wait, Notice::Retry);
+                }
+            }
+        }
+
+        for (id, timer) in recorded {
+            self.back_off(id, timer);
+        }
+        next
+    }
+
+    /// Buffers the sleep before a step's next try, and returns its name.
+    pub(super) fn add_retry_timer(&mut self, id: OperationId, pause: Duration) -> String {
+        let timer = retry_timer(&self.operations[id].name, self.operations[id].tries);
+        self.journal.add_beside_steps(Addition::new(&timer, Content::Sleep(pause)));
+        self.note_try(id);
+        timer
+    }
+
+    /// Makes a step wait for a sleep that is in the journal.
+    pub(super) fn back_off(&mut self, id: OperationId, timer: String) {
+        self.remove_running(id);
+        self.operations[id].has_backed_off = true;
+        if self.journal.entries().get(&timer).is_some_and(|entry| entry.settled.is_none()) {
+            self.operations[id].phase = Phase::BackingOff(timer);
+        } else {
+            self.renew(id);
+        }
+    }
+}

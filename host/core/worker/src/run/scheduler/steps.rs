@@ -1,0 +1,232 @@
+//! The steps whose functions are running, and the ways in which they end.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_types::Time;
+use quorate_types::workflow::note;
+
+use super::Scheduler;
+use super::failures::Failed;
+use super::retries::Pause;
+use crate::failure::{Failure, Permanence};
+use crate::run::StepResult;
+use crate::run::events::{TryEvents, TryId};
+use crate::run::journal::{Addition, Content, FailureKind};
+use crate::run::operation::{OperationId, Phase};
+use crate::run::waits::{Notice, Offer};
+
+/// The time after which a running step is noted in the journal, for `task why`.
+const NOTICE_AFTER: Duration = Duration::from_secs(1);
+/// The time that the steps which a function has dropped get to finish. It needs a limit, because a step
+/// may hang, or wait for a branch that its destructor holds up.
+const DROPPED_MAX: Duration = Duration::from_secs(10);
+
+pub(super) struct Running {
+    started: Time,
+    /// The journal's `seq` at the start.
+    began_after: u64,
+    is_noted: bool,
+    pub(super) is_recording: bool,
+    is_interruptible: bool,
+    /// Whether the function has dropped the step's future.
+    is_dropped: bool,
+    /// The events of the current try.
+    events: Option<TryEvents>,
+    /// The pause before the next try.
+    pub(super) pause: Option<Pause>,
+}
+
+impl Scheduler {
+    pub(super) fn start_step(&mut self, id: OperationId) {
+        let step = Running {
+            started: self.now,
+            began_after: self.journal.seq(),
+            is_noted: false,
+            is_recording: false,
+            is_interruptible: false,
+            is_dropped: false,
+            events: None,
+            pause: None,
+        };
+        self.operations[id].phase = Phase::Running;
+        self.running.insert(id, step);
+
+        // A replay must ask for a step that was only tried too, and may need the timer's time for that.
+        if let Some(mark) = self.operations[id].mark.take() {
+            self.journal.add_beside_steps(mark);
+        }
+    }
+
+    /// Returns `None` if a cancel has aborted the step since it was told to start.
+    pub(super) fn begin_try(&mut self, id: OperationId) -> Option<TryId> {
+        let step = self.running.get_mut(&id)?;
+        let events = self.events.begin_try();
+        let try_id = events.id;
+        step.events = Some(events);
+        step.is_interruptible = self.operations[id].options.is_interruptible;
+
+        self.abort_steps();
+        let is_running = self.running.contains_key(&id);
+        self.operations[id].may_have_begun |= is_running;
+        is_running.then_some(try_id)
+    }
+
+    /// Takes the outcome of a try, unless the step was aborted first.
+    pub(in crate::run) fn end_try(
+        &mut self,
+        id: OperationId,
+        outcome: Result<StepResult, Failure>,
+    ) {
+        let Some(step) = self.running.get_mut(&id) else { return };
+        let Some(events) = step.events.take() else { return };
+        let is_dropped = step.is_dropped;
+
+        let error = match outcome {
+            Ok(result) => return self.record_step(id, result, events),
+            Err(error) => error,
+        };
+        self.events.withdraw(Some(events));
+        if error.delay.is_none() {
+            let failures = &mut self.operations[id].failures;
+            failures.count = failures.count.saturating_add(1);
+            failures.unnoted = Some(error.summary.clone());
+        }
+
+        if error.ends_attempt() {
+            self.stop_at_step(id, error);
+        } else if is_dropped || !self.pause_before_retry(id, &error) {
+            self.fail_step(id, error);
+        }
+    }
+
+    /// Forgets that a step is running, and withdraws the events of its current try.
+    pub(super) fn remove_running(&mut self, id: OperationId) -> Option<Running> {
+        let mut step = self.running.remove(&id)?;
+        self.events.withdraw(step.events.take());
+        Some(step)
+    }
+
+    /// Whether a cancel that the attempt has yet to read would abort a step.
+    pub(in crate::run) fn is_interruptible(&self) -> bool {
+        !self.cancellation.is_requested() && self.running.values().any(|step| step.is_interruptible)
+    }
+
+    /// Ends the interruptible steps, if a graceful cancel is pending.
+    pub(super) fn abort_steps(&mut self) {
+        if !self.cancellation.is_pending() {
+            return;
+        }
+
+        for (id, mut step) in self.running.extract_if(.., |_id, step| step.is_interruptible) {
+            let operation = &mut self.operations[id];
+            operation.phase = Phase::Aborted;
+            let array = self.events.abort(step.events.as_mut());
+            self.cancellation.on_aborted(&operation.name, step.events, array, &mut self.journal);
+            for wait in &operation.waits {
+                self.waits.notify(*wait, Notice::Abort);
+            }
+        }
+    }
+
+    /// The function drops a running step, in this poll. Returns the time until which the step is to
+    /// run on, if at all.
+    pub(in crate::run) fn on_step_dropped(&mut self, id: OperationId, poll: u64) -> Option<Time> {
+        let mut waits = self.operations[id].waits.iter().filter_map(|wait| self.waits.get(*wait));
+        let is_out_of_time = waits.any(|wait| wait.offer == Some(Offer::Interruption));
+        let step =
+            self.running.get_mut(&id).filter(|it| !it.is_interruptible && !is_out_of_time)?;
+        step.is_dropped = true;
+
+        let shared = self.drop_deadline.filter(|(its_poll, _deadline)| *its_poll == poll);
+        let deadline = shared.map_or(self.now + DROPPED_MAX, |(_poll, deadline)| deadline);
+        self.drop_deadline = Some((poll, deadline));
+        Some(deadline)
+    }
+
+    /// Gives up on a dropped step that has not returned in time.
+    pub(in crate::run) fn cut_step(&mut self, id: OperationId) {
+        let reason = format!("it was dropped, and had not returned {DROPPED_MAX:?} later");
+        self.end_with_failure(id, Failure::retryable(reason), FailureKind::Dropped);
+    }
+
+    /// Notes the steps that have been running for a while. Returns when the next one is due.
+    pub(in crate::run) fn note_running_steps(&mut self) -> Option<Time> {
+        let mut next: Option<Time> = None;
+        let unnoted = self.running.iter_mut().filter(|(_id, it)| !it.is_noted && !it.is_recording);
+        for (id, step) in unnoted {
+            let took = self.now.since(step.started);
+            if took < NOTICE_AFTER {
+                let due = step.started + NOTICE_AFTER;
+                next = Some(next.map_or(due, |next| next.min(due)));
+                continue;
+            }
+
+            step.is_noted = true;
+            let name = format!("{}{}", note::RUNNING, self.operations[*id].name);
+            let content = Content::Step { data: Bytes::from_static(b"true"), types: None, took };
+            self.journal.add_beside_steps(Addition::new(&name, content));
+        }
+        next
+    }
+
+    /// Buffers a step's result. The function gets it once it is in the journal.
+    fn record_step(&mut self, id: OperationId, result: StepResult, mut events: TryEvents) {
+        let Some(step) = self.running.get_mut(&id) else { return };
+        let operation = &mut self.operations[id];
+        // From here on, no abort may take the result away.
+        step.is_interruptible = false;
+        step.is_recording = true;
+        operation.has_result = true;
+        self.events.close(&mut events);
+
+        let took = self.now.since(step.started);
+        self.handover.longest_step = self.handover.longest_step.max(took);
+
+        let result = Content::Step { data: result.data, types: result.types, took };
+        let began_after = Some(step.began_after);
+        let addition = Addition::new(&operation.name, result);
+        self.journal.add_beside_steps(Addition { began_after, events: Some(events), ..addition });
+    }
+
+    /// Ends a step with a failure, which is recorded only if the function goes on after it.
+    fn fail_step(&mut self, id: OperationId, error: Failure) {
+        let is_final = error.permanence == Permanence::Final;
+        let kind = if is_final { FailureKind::Permanent } else { FailureKind::Error };
+        self.end_with_failure(id, error, kind);
+    }
+
+    fn end_with_failure(&mut self, id: OperationId, error: Failure, kind: FailureKind) {
+        let Some(step) = self.remove_running(id) else { return };
+        if self.operations[id].has_backed_off {
+            // If another attempt follows, this tells it to start the retries over.
+            self.add_retry_timer(id, Duration::ZERO);
+        }
+
+        let took = self.now.since(step.started);
+        self.handover.longest_step = self.handover.longest_step.max(took);
+
+        let failed = Failed { id, error, kind, took, began_after: step.began_after };
+        if step.is_dropped {
+            self.add_dropped_failure(failed);
+        } else {
+            self.add_failure(failed);
+        }
+        if self.ending.is_some() {
+            self.note_try(id);
+        }
+    }
+
+    pub(super) fn note_try(&mut self, id: OperationId) {
+        if let Some(note) = self.operations[id].take_failure_note() {
+            self.journal.add_beside_steps(note);
+        }
+    }
+
+    /// Ends the attempt from within a step, so that the function cannot take `error` for a failure.
+    fn stop_at_step(&mut self, id: OperationId, error: Failure) {
+        self.remove_running(id);
+        self.stop(Err(error.of_step(self.operations[id].name.clone())));
+        self.note_try(id);
+    }
+}

@@ -1,0 +1,47 @@
+//! The retries of a step.
+
+use std::time::Duration;
+
+/// The pause between a step's retries doubles up to this, as it does between a task's attempts.
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+
+/// The options of a step. Its timeout is the language's business, which has to stop the function.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StepOptions {
+    /// The retryable errors after which the function is called again.
+    pub retries: u32,
+    /// The first pause, which doubles with each further try.
+    pub backoff: Duration,
+    /// Whether a graceful cancel aborts the function, instead of letting it finish.
+    pub is_interruptible: bool,
+}
+
+impl Default for StepOptions {
+    fn default() -> Self {
+        Self { retries: 0, backoff: Duration::from_secs(1), is_interruptible: false }
+    }
+}
+
+impl StepOptions {
+    /// The pause after a failed try, unless it is the last of its round. Each attempt has a round.
+    pub(super) fn pause(&self, earlier_tries: u32) -> Option<Duration> {
+        let number = earlier_tries % self.retries.saturating_add(1);
+        let doubled = self.backoff.saturating_mul(2_u32.saturating_pow(number));
+        (number < self.retries).then(|| doubled.min(BACKOFF_MAX).max(self.backoff))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_doubles_up_to_a_limit_and_starts_over_in_the_next_round() {
+        let options = StepOptions { retries: 7, ..StepOptions::default() };
+        let seconds = |tries| options.pause(tries).map(|pause| pause.as_secs());
+
+        let round: Vec<_> = (0..7).filter_map(seconds).collect();
+        assert_eq!(round, [1, 2, 4, 8, 16, 30, 30]);
+        assert_eq!([7, 8].map(seconds), [None, Some(1)]);
+    }
+}
