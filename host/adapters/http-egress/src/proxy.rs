@@ -1,19 +1,20 @@
 //! Connects to a host, directly or through the node's forward proxy.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use hyper::Uri;
 use hyper::header::HeaderValue;
 use hyper::http::uri::Scheme;
-use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
+use quorate_types::early_close::EarlyClose;
 use quorate_types::service::ReplyFuture;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tower_service::Service;
 
@@ -70,9 +71,9 @@ impl Connector {
         self.proxy_for(target)?.basic_auth().cloned()
     }
 
-    async fn connect(mut self, target: Uri) -> Result<Socket, BoxError> {
+    async fn connect(mut self, target: Uri) -> Result<TokioIo<Socket>, BoxError> {
         let Some(proxy) = self.proxy_for(&target) else {
-            return Ok(Socket { stream: self.tcp.call(target).await?, ends_at_proxy: false });
+            return Ok(Socket::wrap(self.tcp.call(target).await?, false));
         };
 
         let ends_at_proxy = target.scheme() != Some(&Scheme::HTTPS);
@@ -85,14 +86,14 @@ impl Connector {
             }
             tunnel.call(target).await.map_err(BoxError::from)
         };
-        Ok(Socket { stream: stream.map_err(ProxyError)?, ends_at_proxy })
+        Ok(Socket::wrap(stream.map_err(ProxyError)?, ends_at_proxy))
     }
 }
 
 impl Service<Uri> for Connector {
-    type Response = Socket;
+    type Response = TokioIo<Socket>;
     type Error = BoxError;
-    type Future = ReplyFuture<Result<Socket, BoxError>>;
+    type Future = ReplyFuture<Result<Self::Response, BoxError>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         self.tcp.poll_ready(cx).map_err(Into::into)
@@ -104,9 +105,17 @@ impl Service<Uri> for Connector {
 }
 
 pub(crate) struct Socket {
-    stream: TokioIo<TcpStream>,
+    stream: TcpStream,
+    close: EarlyClose,
     /// Whether requests must carry their whole URL.
     ends_at_proxy: bool,
+}
+
+impl Socket {
+    fn wrap(stream: TokioIo<TcpStream>, ends_at_proxy: bool) -> TokioIo<Self> {
+        let stream = stream.into_inner();
+        TokioIo::new(Self { stream, close: EarlyClose::default(), ends_at_proxy })
+    }
 }
 
 impl Connection for Socket {
@@ -115,23 +124,40 @@ impl Connection for Socket {
     }
 }
 
-impl Read for Socket {
+impl AsyncRead for Socket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        buffer: ReadBufCursor<'_>,
+        buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        Poll::Ready(self.close.after_read(buffer.filled().len() - before))
     }
 }
 
-impl Write for Socket {
+impl AsyncWrite for Socket {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let offered = parts.iter().map(|part| part.len()).sum();
+        let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, parts));
+        Poll::Ready(self.close.after_write(offered, written))
+    }
+
+    /// Otherwise hyper copies each body into a buffer of its own.
+    fn is_write_vectored(&self) -> bool {
+        true
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -122,6 +122,38 @@ async fn both_bodies_flow_at_once_and_an_aborted_upload_has_no_end() {
     assert!(download.next().await.unwrap().is_err());
 }
 
+/// Sends a POST whose server sends `response` and closes, just before the next write of the body.
+async fn post_to_impatient_server(response: &[u8]) -> Result<EgressResponse, EgressError> {
+    let server = Server::start().await;
+    let (upload, chunks) = mpsc::unbounded_channel();
+    let rest: Option<Chunks> = Some(Box::new(Upload(chunks)));
+    let post = EgressRequest { body: "unread".into(), rest, ..server.request("POST") };
+
+    let close = async {
+        let (mut stream, _head) = server.accept().await;
+        stream.peek(&mut [0]).await.unwrap();
+        stream.write_all(response).await.unwrap();
+        // Unread bytes make the close a reset. The client runs before the reactor reports that.
+        drop(stream);
+        upload.send(Ok("more".into())).unwrap();
+    };
+    tokio::join!(server.send(post), close).0
+}
+
+#[tokio::test]
+async fn response_that_precedes_a_failed_write_is_delivered() {
+    let refusal = b"HTTP/1.1 429 Too Many Requests\r\ncontent-length: 4\r\n\r\nfull";
+    let response = post_to_impatient_server(refusal).await.unwrap();
+    assert_eq!(response.status, 429);
+    assert_eq!(body_of(Ok(response)).await.unwrap(), b"full");
+
+    // Neither silence nor a body without a length is known to be whole.
+    for response in [&b""[..], b"HTTP/1.1 200 OK\r\n\r\nhalf"] {
+        let error = body_of(post_to_impatient_server(response).await).await.unwrap_err();
+        assert!(error.to_string().contains("the request may have run"), "{error}");
+    }
+}
+
 #[tokio::test]
 async fn idle_connection_is_closed_and_plain_http_loads_no_certificates() {
     let server = Server::start().await;

@@ -11,8 +11,8 @@ use crate::disk_error::{DiskError, failed};
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 
 /// A large file is synced whenever this much has been written. On a journaling file system, a sync
-/// of the log can wait for all of another file's dirty pages, and a leader that stalls steps down.
-const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
+/// of the log can wait for all of another file's dirty pages, which delays every commit.
+const UNSYNCED_BYTES_MAX: u64 = 2 << 20;
 
 /// Atomically and durably writes the concatenated `parts` to `dir`/`name`, via `temporary`.
 ///

@@ -12,9 +12,12 @@
 //!
 //! Frames come in this order: one *header* (CBOR: the origin); for each group, one *group* (CBOR:
 //! its ID and log position) and the *parts* of its snapshot; for each blob, one *blob* (CBOR) and
-//! its *parts*; one *absent* for each blob that could not be fetched; and one *end*, with the
+//! its *parts*; one *absent* for each blob that could not be fetched; for each of the council's
+//! readable decisions, one *decision* (CBOR: its size) and its *parts*; and one *end*, with the
 //! counts and the SHA-256 of every byte before it. Nothing follows the end. A truncated file has no
 //! end frame, and a file spliced from two backups has frames with the wrong numbers.
+//!
+//! Only format 2 has decisions. A backup without them is written in format 1.
 
 mod read;
 mod write;
@@ -28,8 +31,8 @@ use serde::{Deserialize, Serialize};
 pub use read::{BackupItem, BackupReader};
 pub use write::BackupWriter;
 
-/// The backup format version that this binary writes and reads.
-pub const BACKUP_FORMAT: u32 = 1;
+/// The newest backup format version. This binary also reads the earlier one.
+pub const BACKUP_FORMAT: u32 = 2;
 
 const MAGIC: &[u8; 8] = b"quorback";
 /// Size limit of a frame's payload. Snapshots and blobs are split into parts of this size.
@@ -46,6 +49,7 @@ enum FrameType {
     Absent,
     Part,
     End,
+    Decision,
 }
 
 impl FrameType {
@@ -57,11 +61,12 @@ impl FrameType {
             Self::Absent => 4,
             Self::Part => 5,
             Self::End => 6,
+            Self::Decision => 7,
         }
     }
 
     fn of(number: u8) -> Option<Self> {
-        [Self::Header, Self::Group, Self::Blob, Self::Absent, Self::Part, Self::End]
+        [Self::Header, Self::Group, Self::Blob, Self::Absent, Self::Part, Self::End, Self::Decision]
             .into_iter()
             .find(|kind| kind.number() == number)
     }
@@ -86,6 +91,15 @@ pub struct BackupHeader {
     pub taken: Time,
     /// Whether the backup includes blobs.
     pub blobs: bool,
+    /// The height of the council's last decision, if the backup has decisions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub council_height: Option<u64>,
+}
+
+impl BackupHeader {
+    const fn format(&self) -> u32 {
+        if self.council_height.is_some() { BACKUP_FORMAT } else { 1 }
+    }
 }
 
 /// Metadata of one group's snapshot in a backup.

@@ -6,18 +6,23 @@
 //! their folder. `part` reads a range without verification, so the caller must verify the
 //! reassembled blob.
 
+mod verified;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
+use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
+use quorate_types::doctor::DiskSpace;
 use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::{Digest, Disk, DiskFile};
-use sha2::{Digest as _, Sha256};
 
-use crate::atomic_file::{CHUNK_BYTES, TemporaryFile, make_dir, open_if_exists};
+use self::verified::Hasher;
+pub use self::verified::VerifiedBlob;
+use crate::atomic_file::{TemporaryFile, make_dir, open_if_exists};
 use crate::disk_error::{DiskError, failed};
 use crate::unused_blobs::{self, BlobAges};
 use crate::upload_marks::UploadMarks;
@@ -25,8 +30,8 @@ use crate::upload_marks::UploadMarks;
 /// The directory of the blob store, within the data directory.
 pub const DIR: &str = "blobs";
 const TEMPORARY: &str = "blobs/tmp";
-/// Blob writes leave 5 % of the disk free for the log, up to this many bytes.
-const RESERVED_MAX: u64 = 1 << 30;
+/// The blobs of agents, and packs, leave this many times the log's reserve free.
+pub const AGENT_RESERVES: u64 = 2;
 
 /// An error from storing or reading a blob.
 #[derive(Debug, thiserror::Error)]
@@ -62,51 +67,6 @@ impl BlobError {
     }
 }
 
-/// Content together with its digest, so that storing it needs no second pass of the hash.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VerifiedBlob {
-    digest: Digest,
-    content: Bytes,
-}
-
-impl VerifiedBlob {
-    /// Hashes the content.
-    ///
-    /// # Errors
-    /// The content exceeds the size limit.
-    pub async fn new(content: Bytes) -> Result<Self, BlobError> {
-        let got = u64::try_from(content.len()).unwrap_or(u64::MAX);
-        if got > BLOB_BYTES_MAX {
-            return Err(BlobError::TooLarge { got, limit: BLOB_BYTES_MAX });
-        }
-        Ok(Self { digest: Digest::of_yielding(&content).await, content })
-    }
-
-    /// Like [`Self::new`], and checks that the content has the digest `wanted`.
-    pub async fn expecting(wanted: Digest, content: Bytes) -> Result<Self, BlobError> {
-        let blob = Self::new(content).await?;
-        if blob.digest != wanted {
-            return Err(BlobError::Mismatch { wanted, found: blob.digest });
-        }
-        Ok(blob)
-    }
-
-    /// The SHA-256 of the content.
-    pub const fn digest(&self) -> Digest {
-        self.digest
-    }
-
-    /// The content.
-    pub const fn content(&self) -> &Bytes {
-        &self.content
-    }
-
-    /// The length of the content, bytes.
-    pub fn size(&self) -> u64 {
-        u64::try_from(self.content.len()).unwrap_or(u64::MAX)
-    }
-}
-
 #[derive(Debug, Default)]
 struct BlobsState {
     /// Numbers temporary files, so that two writers never share one.
@@ -137,6 +97,7 @@ pub struct Blobs<D> {
     disk: D,
     shared: Arc<BlobsState>,
     marks: UploadMarks<D>,
+    hasher: Hasher,
 }
 
 impl<D: Disk> Blobs<D> {
@@ -154,12 +115,37 @@ impl<D: Disk> Blobs<D> {
             disk,
             shared: Arc::new(BlobsState { saved_ages, ..BlobsState::default() }),
             marks,
+            hasher: Hasher::INLINE,
         })
     }
 
     /// Opens the store for inspection, without creating or removing anything.
     pub fn open_read_only(disk: D) -> Self {
-        Self { marks: UploadMarks::open_read_only(disk.clone()), disk, shared: Arc::default() }
+        let marks = UploadMarks::open_read_only(disk.clone());
+        Self { disk, shared: Arc::default(), marks, hasher: Hasher::INLINE }
+    }
+
+    /// Makes this handle and its clones hash large blobs on the blocking threads of `RT`.
+    #[must_use]
+    pub fn hashing_on<RT: AsyncRuntime>(self) -> Self {
+        Self { hasher: Hasher::on::<RT>(), ..self }
+    }
+
+    /// Hashes content that is to be stored.
+    ///
+    /// # Errors
+    /// The content exceeds the size limit.
+    pub async fn hash(&self, content: Bytes) -> Result<VerifiedBlob, BlobError> {
+        self.hasher.hash(content).await
+    }
+
+    /// Like [`Self::hash`], and checks that the content has the digest `wanted`.
+    pub async fn verify(&self, wanted: Digest, content: Bytes) -> Result<VerifiedBlob, BlobError> {
+        let blob = self.hash(content).await?;
+        if blob.digest() != wanted {
+            return Err(BlobError::Mismatch { wanted, found: blob.digest() });
+        }
+        Ok(blob)
     }
 
     /// The marks of the uploads that no record has referred to yet.
@@ -179,17 +165,17 @@ impl<D: Disk> Blobs<D> {
 
     /// Stores `content` durably. Keeps a valid existing copy and replaces a corrupt one.
     pub async fn put(&self, digest: Digest, content: Bytes) -> Result<(), BlobError> {
-        self.write(&VerifiedBlob::expecting(digest, content).await?).await?;
+        self.write(&self.verify(digest, content).await?).await?;
         self.sync_folder(digest.0[0]).await
     }
 
     /// Like [`Self::put`], but the blob's name is durable only after [`Self::sync_folder`]. Returns
     /// false if the store had a valid copy.
     pub async fn write(&self, blob: &VerifiedBlob) -> Result<bool, BlobError> {
-        let (dir, name) = blob_path(&blob.digest);
+        let (dir, name) = blob_path(&blob.digest());
         self.make_folder(&dir).await?;
         // A copy that cannot be read is as useless as a corrupt one.
-        if let Ok(Some(_valid)) = self.get(blob.digest).await {
+        if let Ok(Some(_valid)) = self.get(blob.digest()).await {
             return Ok(false);
         }
 
@@ -197,7 +183,7 @@ impl<D: Disk> Blobs<D> {
         let number = self.shared.writes.fetch_add(1, Ordering::Relaxed);
         let temporary = format!("{TEMPORARY}/{number}");
         let mut file = TemporaryFile::create(self.disk.clone(), temporary).await?;
-        file.append(blob.content.clone()).await?;
+        file.append(blob.content().clone()).await?;
         file.rename(&dir, &name).await?;
         Ok(true)
     }
@@ -216,7 +202,7 @@ impl<D: Disk> Blobs<D> {
     /// # Errors
     /// An error for which [`BlobError::is_full`] is true, if there is too little space.
     pub async fn check_space_for_agents(&self, bytes: u64) -> Result<(), BlobError> {
-        self.reserve(bytes, 2).await.map(drop)
+        self.reserve(bytes, AGENT_RESERVES).await.map(drop)
     }
 
     /// Checks that a copy of a peer's blob may write `bytes` more. It is stopped even earlier than
@@ -234,7 +220,8 @@ impl<D: Disk> Blobs<D> {
     /// The disk's.
     pub async fn free_bytes(&self) -> Result<u64, BlobError> {
         let space = self.disk.space().await.map_err(failed("query the free space of", DIR))?;
-        Ok(space.map_or(u64::MAX, |[free, all]| free.saturating_sub(3 * reserve_of(all))))
+        let space = space.map(|[free, size]| DiskSpace { free, size });
+        Ok(space.map_or(u64::MAX, |it| it.free.saturating_sub(3 * it.log_reserve())))
     }
 
     /// Reserves `bytes` unless that would leave less than `reserves` times the log's reserve free.
@@ -245,8 +232,8 @@ impl<D: Disk> Blobs<D> {
         let total_in_flight = bytes + in_flight.fetch_add(bytes, Ordering::Relaxed);
         let reservation = Reservation { in_flight, bytes };
         let space = self.disk.space().await.map_err(failed("query the free space of", DIR))?;
-        match space {
-            Some([free, all]) if free < total_in_flight + reserves * reserve_of(all) => {
+        match space.map(|[free, size]| DiskSpace { free, size }) {
+            Some(space) if space.free < total_in_flight + reserves * space.log_reserve() => {
                 Err(failed("write", DIR)(io::ErrorKind::StorageFull.into()).into())
             }
             Some(_) | None => Ok(reservation),
@@ -255,7 +242,7 @@ impl<D: Disk> Blobs<D> {
 
     /// Reads and verifies a blob. Returns `None` if it is absent.
     pub async fn get(&self, digest: Digest) -> Result<Option<Bytes>, BlobError> {
-        Ok(self.get_verified(digest).await?.map(|blob| blob.content))
+        Ok(self.get_verified(digest).await?.map(|blob| blob.content().clone()))
     }
 
     /// Like [`Self::get`], with the proof that the content was verified.
@@ -269,22 +256,12 @@ impl<D: Disk> Blobs<D> {
         if got > BLOB_BYTES_MAX {
             return Err(BlobError::TooLarge { got, limit: BLOB_BYTES_MAX });
         }
-        let mut content = BytesMut::with_capacity(usize::try_from(got).unwrap_or(0));
-        let mut hash = Sha256::new();
-        loop {
-            let offset = u64::try_from(content.len()).unwrap_or(u64::MAX);
-            let chunk = file.read_at(offset, CHUNK_BYTES).await.map_err(failed("read", &path))?;
-            hash.update(&chunk);
-            content.put_slice(&chunk);
-            if chunk.len() < CHUNK_BYTES {
-                break;
-            }
-        }
-        let found = Digest(hash.finalize().into());
-        if found != digest {
-            return Err(BlobError::Mismatch { wanted: digest, found });
-        }
-        Ok(Some(VerifiedBlob { digest, content: content.freeze() }))
+
+        // One read, so that only the disk's thread touches the bytes.
+        let size = usize::try_from(got).unwrap_or(usize::MAX);
+        let content = file.read_at(0, size).await.map_err(failed("read", &path))?;
+        drop(file);
+        self.verify(digest, content).await.map(Some)
     }
 
     /// Returns the total length and up to `bytes_max` unverified bytes from `offset`, if present.
@@ -361,11 +338,6 @@ fn folder_path(first: u8) -> String {
     format!("{DIR}/{first:02x}")
 }
 
-/// The space that only the log may use, on a disk of this size.
-fn reserve_of(disk_bytes: u64) -> u64 {
-    (disk_bytes / 20).min(RESERVED_MAX)
-}
-
 fn blob_path(digest: &Digest) -> (String, String) {
     (folder_path(digest.0[0]), digest.to_string())
 }
@@ -377,6 +349,7 @@ mod tests {
 
     use super::*;
     use crate::MemoryDisk;
+    use crate::atomic_file::CHUNK_BYTES;
 
     fn sim<T>(scenario: impl Future<Output = T>) -> T {
         SimRuntime::with_seed(5).block_on(scenario)

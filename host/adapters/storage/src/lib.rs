@@ -34,7 +34,7 @@ pub use backup::{
     BACKUP_FORMAT, BackupError, BackupGroup, BackupHeader, BackupItem, BackupReader, BackupTotals,
     BackupWriter,
 };
-pub use blobs::{BlobError, Blobs, DIR as BLOBS_DIR, VerifiedBlob};
+pub use blobs::{AGENT_RESERVES, BlobError, Blobs, DIR as BLOBS_DIR, VerifiedBlob};
 pub use boot_counter::{BootCounterError, increment_boot_count, read_boot_count};
 pub use data_dir::{
     DataDir, DataDirError, DirectoryId, FORMAT, Identity, REJOIN_HINT, rejoin_hint,

@@ -5,8 +5,8 @@
 //! decimal numbers: the time of the upload in microseconds, and the last log index of each group.
 //! Only the name is synced, so a crash can leave a mark without its stamp.
 //!
-//! The empty file `uploads/complete` says that every upload has had a mark. Releases below feature
-//! level 26 write none, and ignore the folder.
+//! The empty file `uploads/complete` says that every upload has had a mark. Releases before
+//! b12c7535 write none, and ignore the folder.
 
 use std::io;
 use std::sync::Arc;

@@ -11,10 +11,11 @@
 //!
 //! `transport` is the handle and `service` its thread. There `driver` runs the libp2p `swarm`, and
 //! one `peer` task per member dials, detects loss and moves frames. The `locator` finds the addresses
-//! to dial.
+//! to dial. `bulk` is a second thread, for large transfers.
 
 #![forbid(unsafe_code)]
 
+mod bulk;
 mod counters;
 mod driver;
 mod join;

@@ -19,6 +19,7 @@ use quorate_types::{DisconnectReason, Inbox, Lane, NetworkEvent, NodeId};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep_until, timeout, timeout_at};
 
+use crate::bulk::Bulk;
 use crate::counters::Counters;
 use crate::locator::{Candidates, Locator};
 use crate::members::Member;
@@ -67,6 +68,7 @@ pub(crate) struct PeerTask<I> {
     pub(crate) events: mpsc::Receiver<PeerEvent>,
     pub(crate) commands: mpsc::Sender<Command>,
     pub(crate) queues: Arc<PeerQueues>,
+    pub(crate) bulk: Bulk,
     pub(crate) counters: Arc<Counters>,
     pub(crate) inbox: Arc<I>,
     pub(crate) statuses: StatusTable,
@@ -109,8 +111,9 @@ impl<I: Inbox> PeerTask<I> {
             let (queues, counters) = (self.queues.clone(), self.counters.clone());
             let last_received = Arc::clone(&connected.last_received);
             let stalled = outage::outlasted(listener, self.timeouts, last_received);
-            let session =
-                Session::new(connected, self.member.node, queues, counters, self.inbox.clone());
+            let inbox = self.inbox.clone();
+            let bulk = self.bulk.clone();
+            let session = Session::new(connected, self.member.node, queues, counters, inbox, bulk);
             let cause = self.serve(session, stalled).await;
             self.on_disconnect(cause, listener).await;
         }

@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use crate::bulk::{Bulk, BulkThread};
 use crate::counters::Counters;
 use crate::driver::Driver;
 use crate::join::JoinServer;
@@ -53,6 +54,8 @@ pub(crate) fn first_status(member: &Member) -> PeerStatus {
 
 pub(crate) struct Service {
     pub(crate) options: TransportOptions,
+    pub(crate) bulk: Bulk,
+    pub(crate) _bulk_thread: BulkThread,
     pub(crate) members: Arc<Members>,
     pub(crate) locator: Arc<Locator>,
     pub(crate) joins: Arc<JoinServer>,
@@ -84,7 +87,9 @@ impl Service {
         let address = self.options.listen;
         let fail = |source| StartError::Listen { address, source };
         let (locator, joins) = (self.locator.clone(), self.joins.clone());
-        let mut swarm = build_swarm(&self.options, self.members.clone(), locator, joins)?;
+        let bulk = self.bulk.clone();
+        let executor = move |task| drop(tokio::spawn(bulk.clone().drive(task)));
+        let mut swarm = build_swarm(&self.options, self.members.clone(), locator, joins, executor)?;
         swarm.listen_on(multiaddr(address)).map_err(|error| fail(io::Error::other(error)))?;
         let listening = async {
             loop {
@@ -183,6 +188,7 @@ impl<I: Inbox> PeerTasks<I> {
             events,
             commands: self.commands.clone(),
             queues: own_queues,
+            bulk: self.service.bulk.clone(),
             counters: counters.clone(),
             inbox: self.inbox.clone(),
             statuses: statuses.clone(),

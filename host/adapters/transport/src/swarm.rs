@@ -15,7 +15,7 @@ use libp2p::core::upgrade::Version;
 use libp2p::core::{ConnectedPoint, Transport as _};
 use libp2p::identity::Keypair;
 use libp2p::swarm::behaviour::toggle::Toggle;
-use libp2p::swarm::{Config, NetworkBehaviour, Swarm};
+use libp2p::swarm::{Config, Executor, NetworkBehaviour, Swarm};
 use libp2p::{connection_limits, identify, mdns, noise, ping, tcp, yamux};
 
 use crate::join::JoinServer;
@@ -56,6 +56,7 @@ pub(crate) fn build_swarm(
     members: Arc<Members>,
     locator: Arc<Locator>,
     joins: Arc<JoinServer>,
+    executor: impl Executor + Send + 'static,
 ) -> Result<Swarm<Behaviour>, StartError> {
     let key = keypair_of(&options.key);
     let noise = noise::Config::new(&key).map_err(|error| StartError::Setup {
@@ -78,7 +79,7 @@ pub(crate) fn build_swarm(
             std::future::ready(checked.map(|()| (peer, StreamMuxerBox::new(muxer))))
         })
         .boxed();
-    let config = Config::with_tokio_executor()
+    let config = Config::with_executor(executor)
         .with_substream_upgrade_protocol_override(Version::V1Lazy)
         // Effectively disabled: a connection must survive until its lanes keep it alive.
         .with_idle_connection_timeout(Duration::from_secs(u64::MAX));

@@ -75,7 +75,8 @@ impl Rogue {
         let members = Arc::new(Members::from_options(options).unwrap());
         let locator = Arc::new(crate::locator::Locator::new(options));
         let joins = crate::join::JoinServer::new(&options.key).unwrap();
-        let mut swarm = build_swarm(options, members, locator, joins).unwrap();
+        let executor = |task| drop(tokio::spawn(task));
+        let mut swarm = build_swarm(options, members, locator, joins, executor).unwrap();
         let address = options.listen;
         swarm.listen_on(Multiaddr::from(address.ip()).with(Protocol::Tcp(address.port()))).unwrap();
         let (opened, accepted) = (BTreeMap::new(), BTreeMap::new());

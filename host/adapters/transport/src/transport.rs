@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use quorate_types::{Inbox, Lane, Network, NodeId, SendError};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::bulk::Bulk;
 use crate::counters::{Counters, Counts};
 use crate::join::{JoinRequest, JoinServer};
 use crate::locator::Locator;
@@ -40,7 +41,7 @@ struct Inner {
 pub struct Transport(Arc<Inner>);
 
 impl Transport {
-    /// Starts listening and dialling all members. `inbox` is called on the transport's own thread,
+    /// Starts listening and dialling all members. `inbox` is called on the transport's own threads,
     /// so its `deliver` may await but must not block.
     ///
     /// # Errors
@@ -68,7 +69,8 @@ impl Transport {
     }
 
     /// Starts on the caller's runtime, which must be single-threaded. This saves two thread hops
-    /// per frame for a caller that handles most events there without blocking.
+    /// per frame for a caller that handles most events there without blocking. The frames of the
+    /// blob lane still reach `inbox` on another thread.
     ///
     /// # Errors
     /// The same as for [`start`](Self::start).
@@ -202,8 +204,12 @@ fn parts(options: TransportOptions) -> Result<(Service, Wiring), StartError> {
     let joins = JoinServer::new(&options.key)
         .map_err(|source| StartError::Setup { what: "the noise handshake", source })?;
     let locator = Arc::new(Locator::new(&options));
+    let (bulk, _bulk_thread) = Bulk::start()
+        .map_err(|source| StartError::Setup { what: "the thread for large transfers", source })?;
     let service = Service {
         options,
+        bulk,
+        _bulk_thread,
         members,
         locator,
         joins: joins.clone(),

@@ -4,7 +4,7 @@ use futures::FutureExt as _;
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt_tokio::TokioRuntime;
 use quorate_ledger::{Command, ShardCommand};
-use quorate_types::{Payload, Submission, TaskDefinition, Time};
+use quorate_types::{Payload, Submission, TaskSpec, Time};
 
 use super::thread::{BACKLOG_BYTES_MAX, LARGE_BYTES};
 use super::*;
@@ -22,9 +22,8 @@ fn sweep(index: u64) -> Entry {
 
 fn large(index: u64) -> Entry {
     let input = Payload::Inline(vec![7; LARGE_BYTES].into());
-    let task =
-        Submission::new(TaskDefinition { input, ..TaskDefinition::default() }, (1, 1, index));
-    entry(index, &Command::from(ShardCommand::Submit(vec![task])).encode(Time(1)))
+    let task = Submission::new(TaskSpec { input, ..TaskSpec::default() }, (1, 1, index));
+    entry(index, &Command::from(ShardCommand::submit(vec![task])).encode(Time(1)))
 }
 
 fn applier(thread: Option<ApplyThread>) -> Applier {

@@ -22,7 +22,7 @@ use crate::types::{OneshotRx, OneshotTx};
 /// The type-erased network, so that only `Raft::start` is generic over it.
 type SendFrame = Box<dyn Fn(NodeId, Lane, Bytes) -> Result<(), SendError> + Send + Sync>;
 
-/// The id of a request that needs no reply. Older binaries reply anyway, which is ignored.
+/// The id of a request that needs no reply.
 pub(crate) const NO_REPLY_ID: u64 = 0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -11,8 +11,8 @@ use quorate_ledger::{Command, Outcome, ShardCommand};
 use quorate_storage::{DirectoryId, Log, LogOptions, Snapshots};
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::{
-    DisconnectReason, Faults, GroupId, Index, Lane, NodeId, Payload, Submission, TaskDefinition,
-    TaskId, Time,
+    DisconnectReason, Faults, GroupId, Index, Lane, NodeId, Payload, Submission, TaskId, TaskSpec,
+    Time,
 };
 
 use super::checker::{Checker, Observed, RecordingObserver};
@@ -274,9 +274,9 @@ impl<RT: AsyncRuntime> Cluster<RT> {
     pub(super) fn submission(&mut self) -> Bytes {
         self.submissions += 1;
         let input = Payload::Inline(Bytes::from(vec![7; self.input_bytes]));
-        let spec = TaskDefinition { input, ..TaskDefinition::default() };
+        let spec = TaskSpec { input, ..TaskSpec::default() };
         let submission = Submission::new(spec, (0, 1, self.submissions));
-        Command::from(ShardCommand::Submit(vec![submission])).encode(Time(self.submissions))
+        Command::from(ShardCommand::submit(vec![submission])).encode(Time(self.submissions))
     }
 
     /// Submits tasks sequentially, retrying each until the leader acknowledges it.

@@ -8,7 +8,7 @@ use openraft::EntryPayload;
 use openraft_rt::AsyncRuntime;
 use quorate_ledger::{Command, Ledger, Outcome, ShardCommand};
 use quorate_sim_runtime::SimRuntime;
-use quorate_types::{Faults, Submission, TaskDefinition, Time};
+use quorate_types::{Faults, Submission, TaskSpec, Time};
 
 use super::NoopObserver;
 use super::cluster::{Cluster, Settings};
@@ -28,9 +28,9 @@ fn entry(index: u64, payload: crate::types::Payload) -> Entry {
 fn apply_swapped_reorders_commands() {
     // The first command is rejected and the second accepted.
     let submit = |priority| {
-        let spec = TaskDefinition { priority, ..TaskDefinition::default() };
+        let spec = TaskSpec { priority, ..TaskSpec::default() };
         let submission = Submission::new(spec, (1, 1, u64::from(priority)));
-        let command = Command::from(ShardCommand::Submit(vec![submission])).encode(Time(1));
+        let command = Command::from(ShardCommand::submit(vec![submission])).encode(Time(1));
         EntryPayload::Normal(Framed::command(&command))
     };
     let taken = |faults| {

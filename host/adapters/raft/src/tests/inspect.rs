@@ -38,7 +38,9 @@ fn decodes_log_of_stopped_node() {
         });
         let commands: Vec<Command> = commands.collect();
         assert_eq!(commands.len(), 2);
-        assert!(commands.iter().all(|one| matches!(one, Command::Shard(ShardCommand::Submit(_)))));
+        assert!(
+            commands.iter().all(|one| matches!(one, Command::Shard(ShardCommand::SubmitTasks(_))))
+        );
 
         let recovered = survey.recovered.unwrap();
         let group = &recovered.groups[&GROUP];

@@ -3,7 +3,7 @@
 use std::io::{ErrorKind, Read};
 
 use bytes::{Bytes, BytesMut};
-use quorate_types::limits::BLOB_BYTES_MAX;
+use quorate_types::limits::{BLOB_BYTES_MAX, FRAME_BYTES_MAX};
 use quorate_types::{Digest, cbor};
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
@@ -22,6 +22,8 @@ pub enum BackupItem {
     Blob(Digest, Bytes),
     /// A referenced blob that could not be fetched.
     Absent(Digest),
+    /// One of the council's decisions, as its archive encodes it.
+    Decision(Bytes),
     /// The end frame, always the last item.
     End(BackupTotals),
 }
@@ -52,7 +54,7 @@ impl<R: Read> BackupReader<R> {
             return Err(BackupError::NotABackup);
         }
         let found = u32::from_le_bytes([f0, f1, f2, f3]);
-        if found != BACKUP_FORMAT {
+        if !(1..=BACKUP_FORMAT).contains(&found) {
             return Err(BackupError::Format { found, known: BACKUP_FORMAT });
         }
         reader.hasher.update(first);
@@ -60,7 +62,10 @@ impl<R: Read> BackupReader<R> {
         if kind != FrameType::Header {
             return Err(reader.corrupt("the first frame is not a header"));
         }
-        let header = reader.decode(&payload)?;
+        let header: BackupHeader = reader.decode(&payload)?;
+        if header.format() != found {
+            return Err(reader.corrupt("the header does not match the format"));
+        }
         Ok((reader, header))
     }
 
@@ -92,6 +97,13 @@ impl<R: Read> BackupReader<R> {
             FrameType::Absent => {
                 self.seen.absent += 1;
                 BackupItem::Absent(self.decode(&payload)?)
+            }
+            FrameType::Decision => {
+                let bytes: u64 = self.decode(&payload)?;
+                if bytes > length(FRAME_BYTES_MAX) {
+                    return Err(self.corrupt("a decision exceeds the size limit"));
+                }
+                BackupItem::Decision(self.content(bytes)?)
             }
             FrameType::End => {
                 let totals: BackupTotals = self.decode(&payload)?;

@@ -11,10 +11,11 @@ fn header() -> BackupHeader {
         cluster: "harbour".to_owned(),
         generation: Generation::FIRST,
         shards: 2,
-        feature_level: 1,
+        feature_level: 28,
         node: NodeId(3),
         taken: Time(7),
         blobs: true,
+        council_height: None,
     }
 }
 
@@ -78,6 +79,23 @@ fn backup_round_trips() {
     assert_eq!(rest, wanted);
     let BackupItem::End(totals) = end else { panic!("unexpected last item: {end:?}") };
     assert_eq!((totals.groups, totals.blobs, totals.absent), (4, 3, 1));
+}
+
+#[test]
+fn only_a_backup_with_decisions_has_the_second_format() {
+    assert_eq!(written(&[], &[])[8..12], 1_u32.to_le_bytes());
+
+    let header = BackupHeader { council_height: Some(1), ..header() };
+    let decision = Bytes::from_static(b"decided");
+    let (mut writer, first) = BackupWriter::start(&header);
+    let frames = [first, writer.decision(decision.len()), writer.part(&mut decision.clone())];
+    let file = [frames.concat(), writer.end().to_vec()].concat();
+    assert_eq!(file[8..12], 2_u32.to_le_bytes());
+
+    let (mut reader, found) = BackupReader::open(file.as_slice()).expect("valid");
+    assert_eq!(found, header);
+    assert_eq!(reader.next_item().expect("valid"), Some(BackupItem::Decision(decision)));
+    assert!(matches!(reader.next_item(), Ok(Some(BackupItem::End(_)))));
 }
 
 #[test]

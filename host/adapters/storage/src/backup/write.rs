@@ -5,8 +5,8 @@ use quorate_types::{Digest, cbor};
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    BACKUP_FORMAT, BackupGroup, BackupHeader, BackupTotals, Blob, CHECKSUM_BYTES,
-    FRAME_HEADER_BYTES, FrameType, MAGIC, PAYLOAD_BYTES_MAX, checksum, length,
+    BackupGroup, BackupHeader, BackupTotals, Blob, CHECKSUM_BYTES, FRAME_HEADER_BYTES, FrameType,
+    MAGIC, PAYLOAD_BYTES_MAX, checksum, length,
 };
 
 /// A streaming backup encoder. Call `start` first and `end` last.
@@ -15,7 +15,7 @@ pub struct BackupWriter {
     next: u64,
     hasher: Sha256,
     totals: BackupTotals,
-    /// Bytes of the current group or blob that remain to be written.
+    /// Bytes of the current item that remain to be written.
     remaining: u64,
 }
 
@@ -24,7 +24,7 @@ impl BackupWriter {
     pub fn start(header: &BackupHeader) -> (Self, Bytes) {
         let mut first = BytesMut::new();
         first.put_slice(MAGIC);
-        first.put_u32_le(BACKUP_FORMAT);
+        first.put_u32_le(header.format());
         let mut hasher = Sha256::new();
         hasher.update(&first);
         let mut writer = Self { next: 0, hasher, totals: BackupTotals::default(), remaining: 0 };
@@ -49,6 +49,12 @@ impl BackupWriter {
     pub fn absent(&mut self, digest: Digest) -> Bytes {
         self.totals.absent += 1;
         self.start_content(FrameType::Absent, &cbor::encode(&digest), 0)
+    }
+
+    /// Starts one of the council's decisions. Its content must follow as parts.
+    pub fn decision(&mut self, bytes: usize) -> Bytes {
+        let bytes = length(bytes);
+        self.start_content(FrameType::Decision, &cbor::encode(&bytes), bytes)
     }
 
     fn start_content(&mut self, kind: FrameType, metadata: &[u8], bytes: u64) -> Bytes {

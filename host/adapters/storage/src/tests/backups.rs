@@ -17,10 +17,11 @@ fn header_only() -> Vec<u8> {
         cluster: "harbour".to_owned(),
         generation: Generation::FIRST,
         shards: 1,
-        feature_level: 1,
+        feature_level: 28,
         node: NodeId(3),
         taken: Time(7),
         blobs: true,
+        council_height: None,
     };
     BackupWriter::start(&header).1.to_vec()
 }

@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use crate::bulk::Bulk;
 use crate::counters::Counters;
 use crate::peer::frame::{FrameError, FrameReader, FrameWriter, Incoming};
 use crate::peer::queue::{Next, PeerQueues};
@@ -90,6 +91,7 @@ struct Shared<I> {
     queues: Arc<PeerQueues>,
     counters: Arc<Counters>,
     inbox: Arc<I>,
+    bulk: Bulk,
     last_received: Arc<LastReceived>,
 }
 
@@ -116,6 +118,7 @@ impl<I: Inbox> Session<I> {
         queues: Arc<PeerQueues>,
         counters: Arc<Counters>,
         inbox: Arc<I>,
+        bulk: Bulk,
     ) -> Self {
         let last_received = connected.last_received;
         last_received.now();
@@ -126,7 +129,7 @@ impl<I: Inbox> Session<I> {
             closed: connected.closed,
             since: Instant::now(),
             close_markers: 0,
-            shared: Arc::new(Shared { node, queues, counters, inbox, last_received }),
+            shared: Arc::new(Shared { node, queues, counters, inbox, bulk, last_received }),
             writers: [const { None }; LANES],
             readers: [const { None }; LANES],
             reopens: 0,
@@ -169,7 +172,7 @@ impl<I: Inbox> Session<I> {
             self.shared.counters.lanes_reopened.add();
         }
         let (shared, ends) = (self.shared.clone(), self.ends.clone());
-        *slot = Some(tokio::spawn(async move {
+        *slot = Some(self.shared.bulk.spawn_lane(lane, async move {
             stop(previous).await;
             if write_lane(&shared, lane, stream).await.is_err() {
                 // A send error means that the session has ended.
@@ -185,7 +188,7 @@ impl<I: Inbox> Session<I> {
         let previous = slot.take();
         let (shared, ends) = (self.shared.clone(), self.ends.clone());
         let mut up = self.up.subscribe();
-        *slot = Some(tokio::spawn(async move {
+        *slot = Some(self.shared.bulk.spawn_lane(lane, async move {
             stop(previous).await;
             if up.wait_for(|up| *up).await.is_ok() {
                 let end = read_lane(&shared, lane, stream).await;
@@ -251,12 +254,14 @@ async fn write_lane<I>(shared: &Shared<I>, lane: Lane, stream: Stream) -> std::i
     loop {
         match queue.take(&mut batch) {
             Next::Write => {
+                let bytes = batch.iter().map(bytes::Bytes::len).sum();
+                shared.bulk.on_frame(lane, bytes);
                 let written = writer.write(&batch).await;
                 if written.is_err() {
                     counters.lost(batch.len());
                     return written;
                 }
-                counters.sent(batch.len(), batch.iter().map(bytes::Bytes::len).sum());
+                counters.sent(batch.len(), bytes);
                 batch.clear();
             }
             Next::Wait => {
@@ -275,6 +280,7 @@ async fn read_lane<I: Inbox>(shared: &Shared<I>, lane: Lane, stream: Stream) -> 
         match reader.next().await {
             Ok(Incoming::Frame(frame)) => {
                 shared.last_received.now();
+                shared.bulk.on_frame(lane, frame.len());
                 counters.received(frame.len());
                 let event = NetworkEvent::Frame { from: shared.node, lane, frame };
                 shared.inbox.deliver(event).await;
