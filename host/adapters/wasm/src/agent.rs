@@ -10,11 +10,11 @@
 //! 1. The types that a node sees: `work`, `message`, `actions`, `workflow`, `env`, `grants`,
 //!    `settings`.
 //! 2. The types that a guest sees: `resources`, `bindings`.
-//! 3. The parts of a store: `rate`, `redact`, `console`, `output`, `gateway`, `wasi`, `workflow_run`,
-//!    `events`, `session_state`, `effects`, and `state`, which holds them.
+//! 3. The parts of a store: `rate`, `redact`, `console`, `output`, `gateway`, `wasi`, `workflow_run`
+//!    with its parts, `events`, `session_state`, `effects`, and `state`, which holds them.
 //! 4. The host interfaces: `host_calls`, `http_calls`, `blobs`, `cluster_calls`, `action_calls`,
-//!    `workflow_writes`, `workflow_calls`, `session_calls`, `metric_calls`, `file_calls`,
-//!    `wasi_calls`, `standard_calls`.
+//!    `workflow_writes`, `lock_calls`, `workflow_entries`, `workflow_end`, `workflow_calls`,
+//!    `session_calls`, `metric_calls`, `file_calls`, `wasi_calls`, `standard_calls`.
 //! 5. Linking, admission and execution: `program`, `shape`, `host`, `instance`.
 
 mod action_calls;
@@ -34,6 +34,7 @@ mod host;
 mod host_calls;
 mod http_calls;
 mod instance;
+mod lock_calls;
 mod message;
 mod metric_calls;
 mod output;
@@ -53,8 +54,14 @@ mod wasi_calls;
 mod work;
 pub mod workflow;
 mod workflow_calls;
+mod workflow_children;
+mod workflow_copy;
+mod workflow_end;
+mod workflow_entries;
+mod workflow_halt;
 mod workflow_history;
 mod workflow_run;
+mod workflow_steps;
 mod workflow_writes;
 
 pub use console::LogLimit;

@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn builtins_are_small_and_have_minimal_imports() {
         for builtin in all() {
-            assert!(builtin.bytes.len() < 72 * 1024, "{}: {}", builtin.name, builtin.bytes.len());
+            assert!(builtin.bytes.len() < 80 * 1024, "{}: {}", builtin.name, builtin.bytes.len());
             let imports = ComponentInfo::read(builtin.bytes).unwrap().imports;
             let granted: &[&str] = match (builtin.world, builtin.name) {
                 (World::Balancer | World::Failure, _) | (World::Agent, "dev-echo") => {

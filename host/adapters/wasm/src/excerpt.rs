@@ -41,6 +41,10 @@ impl Excerpt {
         }
     }
 
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.head.is_empty()
+    }
+
     /// Returns the excerpt, followed by the `cause` that the host saw.
     pub(crate) fn explain(&self, cause: &str) -> String {
         let mut text = self.head.clone();

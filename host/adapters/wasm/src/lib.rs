@@ -52,7 +52,9 @@ pub use error::{AdmitError, CacheError, HostError, OpenError};
 pub use inspect::ComponentInfo;
 pub use limit_classes::{AgentHosts, PolicyHosts};
 pub use limits::{AgentLimits, Class, PolicyLimits, ShapeLimits, Slice};
+pub use policy::abi::can_decline;
 pub use policy::balancer::{BalancerWorld, ComponentBalancer};
+pub use policy::error_mode::{declare_load_only, default_on_error};
 pub use policy::failure::{ComponentFailurePolicy, FailureComponent, FailureWorld};
 pub use policy::fallback::{
     GuardCounters, GuardCounts, Guarded, GuardedBalancer, GuardedFailurePolicy,

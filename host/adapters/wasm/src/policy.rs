@@ -3,10 +3,11 @@
 
 #![allow(private_bounds, reason = "`PolicyWorld` is sealed by its private supertrait")]
 
-mod abi;
+pub(crate) mod abi;
 pub(crate) mod balancer;
 mod bindings;
 mod cpu_share;
+pub(crate) mod error_mode;
 pub(crate) mod failure;
 pub(crate) mod fallback;
 pub(crate) mod host;

@@ -37,9 +37,17 @@ pub struct Description {
     /// The capabilities whose runs pause on failure.
     #[serde(default)]
     pub pausing: BTreeSet<String>,
+    /// The capabilities whose runs never pause. Absent if release 0.1.0 built the worker, whose runs
+    /// pause only if `pausing` says so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failing: Option<BTreeSet<String>>,
     /// The queues that it takes tasks from. With none, it serves every queue.
     #[serde(default)]
     pub queues: BTreeSet<String>,
+    /// Whether its code uses a `Client`. Absent if release 0.1.0 built the worker, which then keeps
+    /// the grant `api` by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uses_client: Option<bool>,
     /// The defaults for its deployment.
     #[serde(flatten)]
     pub options: WorkerOptions,
@@ -92,8 +100,9 @@ impl<'a> Source<'a> {
         let (description, archive) = parts.ok_or_else(|| malformed("it is cut short"))?;
         let description: Description = serde_json::from_slice(description).map_err(malformed)?;
         Tree::read(archive).map_err(malformed)?;
-        if !description.pausing.iter().all(|name| description.capabilities.contains(name)) {
-            return Err(malformed("`pausing` names an unknown capability"));
+        let mut named = description.pausing.iter().chain(description.failing.iter().flatten());
+        if !named.all(|name| description.capabilities.contains(name)) {
+            return Err(malformed("`pausing` or `failing` names an unknown capability"));
         }
 
         Ok(Some(Self { interpreter: &component[..start], description, archive }))
@@ -160,6 +169,7 @@ fn sections(component: &[u8]) -> Option<Vec<Section<'_>>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{Grant, Grants};
 
     const EMPTY_ARCHIVE: &[u8] = &[0; 1024];
 
@@ -179,6 +189,17 @@ mod tests {
         assert_eq!(found.description, source().description);
         assert_eq!((found.interpreter, found.archive), (HEADER, EMPTY_ARCHIVE));
         assert!(Source::read(HEADER).unwrap().is_none());
+    }
+
+    #[test]
+    fn only_source_without_a_client_lacks_the_api_by_default() {
+        for (uses_client, has_api) in [(Some(false), false), (Some(true), true), (None, true)] {
+            let mut source = source();
+            source.description.uses_client = uses_client;
+
+            let grants = Grants::default_for(&source.encode());
+            assert_eq!((grants.has(Grant::Api), grants.has(Grant::Journal)), (has_api, true));
+        }
     }
 
     #[test]

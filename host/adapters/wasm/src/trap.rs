@@ -40,6 +40,19 @@ impl std::fmt::Display for Abort {
     }
 }
 
+/// Whether a guest's language has ended it for an uncaught exception or a panic. JavaScript and Go
+/// exit. Python, Rust and C print the cause, and then execute `unreachable`.
+pub(crate) fn is_exception(error: &wasmtime::Error, has_printed: bool) -> bool {
+    let is_unreachable = error.downcast_ref() == Some(&Trap::UnreachableCodeReached);
+    error.is::<I32Exit>() || (is_unreachable && has_printed)
+}
+
+/// Whether a guest has passed more bytes than one host call may have. Wasmtime does not export the
+/// error's type.
+pub(crate) fn is_oversized_call(error: &wasmtime::Error) -> bool {
+    error.root_cause().to_string().contains("fuel allocated for hostcalls")
+}
+
 /// Formats the chain of causes as one line of bounded length.
 pub(crate) fn reason(error: &wasmtime::Error) -> String {
     clipped(format!("{error:#}").replace('\n', " "), REASON_BYTES_MAX)

@@ -1,27 +1,25 @@
-//! The host interfaces of `quorate:actions`. Validates arguments, and converts between the guest's
-//! types and those of the agent's [`ActionsEnv`].
+//! The host interfaces of `quorate:actions`, except `locks`. Validates arguments, and converts
+//! between the guest's types and those of the agent's [`ActionsEnv`].
 
 use std::sync::Arc;
 
 use quorate_types::council::{Decided, Proposal, VALUE_BYTES_MAX};
 use quorate_types::error::check_size;
-use quorate_types::kv::{Value, check_key};
+use quorate_types::http::{check_addressable, check_task_addressable};
+use quorate_types::kv::Value;
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::swarm::{Recipients, check_swarm_name};
-use quorate_types::task_info::TaskInfo;
-use quorate_types::{Payload, RequestError, Submission, TaskDefinition, TaskState, TraceId};
-use wasmtime::component::Resource;
+use quorate_types::view::TaskView;
+use quorate_types::{Payload, RequestError, Submission, TaskId, TaskSpec, TaskState, TraceId};
 
 use super::actions::ActionsEnv;
 use super::cluster_calls::{or_fault, parse};
 use super::env::{AgentEnv, ClusterEnv};
 use super::host_calls::{self, CALL_MS_MAX, HostResult};
 use super::message::AgentMessage;
-use super::resources::Lock;
 use super::state::AgentState;
-use crate::agent::bindings::quorate::actions::{council, locks, membership, messages, tasks};
+use crate::agent::bindings::quorate::actions::{council, membership, messages, tasks};
 use crate::agent::bindings::quorate::common::types::Fault;
-use crate::limits::LOCK_HANDLES_MAX;
 
 /// Decisions in a page, which then has about the size of the largest reply to a call.
 const DECISIONS_MAX: u32 = 100;
@@ -35,7 +33,7 @@ pub(super) fn fault(error: RequestError) -> Fault {
     host_calls::fault(permanent(error))
 }
 
-fn capped(wait_ms: u32) -> u64 {
+pub(super) fn capped(wait_ms: u32) -> u64 {
     wait_ms.min(CALL_MS_MAX).into()
 }
 
@@ -45,12 +43,23 @@ fn actions_of(env: &dyn AgentEnv) -> Result<&dyn ActionsEnv, RequestError> {
 }
 
 impl AgentState {
-    fn actions(&self) -> Result<&dyn ActionsEnv, Fault> {
+    pub(super) fn actions(&self) -> Result<&dyn ActionsEnv, Fault> {
         actions_of(&*self.env).map_err(fault)
+    }
+
+    /// A child whose end the agent has seen or caused needs no further wait.
+    fn on_task_ended(&mut self, task: TaskId) {
+        if let Some(run) = &mut self.workflow {
+            run.children.on_ended(task);
+        }
     }
 
     async fn set_membership(&mut self, swarm: String, is_member: bool) -> Result<(), Fault> {
         check_swarm_name(&swarm).map_err(fault)?;
+        if is_member {
+            check_addressable("the swarm's name", &swarm).map_err(fault)?;
+        }
+
         self.actions()?.set_membership(swarm, is_member).await.map_err(host_calls::fault)
     }
 }
@@ -63,8 +72,8 @@ pub(super) fn submission(given: tasks::Spec, trace: TraceId) -> Result<Submissio
         }
         tasks::Content::Blob((digest, size)) => Payload::Blob { digest: parse(&digest)?, size },
     };
-    let default = TaskDefinition::default();
-    let mut spec = TaskDefinition {
+    let default = TaskSpec::default();
+    let mut spec = TaskSpec {
         queue: given.queue.unwrap_or(default.queue),
         capabilities: given.capabilities,
         content_type: given.content_type.unwrap_or(default.content_type),
@@ -78,11 +87,13 @@ pub(super) fn submission(given: tasks::Spec, trace: TraceId) -> Result<Submissio
     spec.timeouts.run_ms = given.run_timeout_ms;
     spec.timeouts.heartbeat_ms = given.heartbeat_timeout_ms;
     spec.retry.attempts_max = given.attempts_max.unwrap_or(spec.retry.attempts_max);
+    check_task_addressable(&spec).map_err(fault)?;
+
     let (counts_lost, delay_ms) = (given.attempts_max.is_some(), given.delay_ms.unwrap_or(0));
     Ok(Submission { spec, nonce: Default::default(), counts_lost, delay_ms })
 }
 
-fn task(view: TaskInfo) -> tasks::Task {
+fn task(view: TaskView) -> tasks::Task {
     tasks::Task {
         id: view.id.to_string(),
         state: match view.state {
@@ -116,44 +127,18 @@ impl tasks::Host for AgentState {
 
     async fn wait(&mut self, id: String, timeout_ms: u32) -> HostResult<tasks::Task> {
         let id = or_fault!(parse(&id));
-        Ok(or_fault!(self.actions()).task(id, capped(timeout_ms)).await.map(task).map_err(fault))
+        let view = or_fault!(self.actions()).task(id, capped(timeout_ms)).await;
+        let view = or_fault!(view.map_err(fault));
+        if view.state.is_final() {
+            self.on_task_ended(id);
+        }
+        Ok(Ok(task(view)))
     }
 
     async fn cancel(&mut self, id: String) -> HostResult<()> {
         let id = or_fault!(parse(&id));
+        self.on_task_ended(id);
         Ok(or_fault!(self.actions()).cancel(id).await.map_err(fault))
-    }
-}
-
-impl locks::Host for AgentState {
-    async fn acquire(&mut self, name: String, wait_ms: u32) -> HostResult<Option<Resource<Lock>>> {
-        or_fault!(check_key(&name).map_err(fault));
-        let lock = or_fault!(self.actions()).lock(name, capped(wait_ms)).await;
-        let lock = or_fault!(lock.map_err(host_calls::fault));
-        Ok(lock.map(|lock| self.locks.push(Lock(lock))).transpose().map_err(|_full| {
-            Fault::Internal(format!(
-                "the instance has {LOCK_HANDLES_MAX} lock handles; drop those that are released"
-            ))
-        }))
-    }
-}
-
-impl locks::HostLock for AgentState {
-    fn token(&mut self, lock: Resource<Lock>) -> wasmtime::Result<u64> {
-        Ok(self.locks.get(&lock)?.0.token().0)
-    }
-
-    async fn is_held(&mut self, lock: Resource<Lock>) -> HostResult<bool> {
-        Ok(self.locks.get(&lock)?.0.is_held().await.map_err(host_calls::fault))
-    }
-
-    async fn release(&mut self, lock: Resource<Lock>) -> HostResult<()> {
-        Ok(self.locks.get(&lock)?.0.release().await.map_err(host_calls::fault))
-    }
-
-    fn drop(&mut self, lock: Resource<Lock>) -> wasmtime::Result<()> {
-        self.locks.delete(lock)?;
-        Ok(())
     }
 }
 

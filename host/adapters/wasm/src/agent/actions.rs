@@ -2,7 +2,7 @@
 
 use quorate_types::council::{Decided, Decisions, Proposal};
 use quorate_types::service::BorrowedFuture;
-use quorate_types::task_info::TaskInfo;
+use quorate_types::view::TaskView;
 use quorate_types::{CapabilitySet, RequestError, Submission, TaskId, Token};
 
 use super::message::AgentMessage;
@@ -45,7 +45,7 @@ pub trait ActionsEnv: Send + Sync {
     fn submit(&self, submission: Submission) -> Action<'_, TaskId>;
 
     /// Returns a task once it has finished, or as it is after `wait_ms`.
-    fn task(&self, id: TaskId, wait_ms: u64) -> Action<'_, TaskInfo>;
+    fn task(&self, id: TaskId, wait_ms: u64) -> Action<'_, TaskView>;
 
     /// Cancels a task.
     fn cancel(&self, id: TaskId) -> Action<'_, ()>;

@@ -27,6 +27,7 @@ wasmtime::component::bindgen!({
         "quorate:actions/locks.acquire": async | trappable,
         "quorate:actions/locks.[method]lock.is-held": async | trappable,
         "quorate:actions/locks.[method]lock.release": async | trappable,
+        "quorate:actions/locks.[drop]lock": async | trappable,
         "quorate:actions/membership": async | trappable,
         "quorate:actions/council": async | trappable,
         "quorate:workflow/journal.key": trappable,

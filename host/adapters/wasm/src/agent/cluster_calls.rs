@@ -228,7 +228,8 @@ impl gossip::Host for AgentState {
         let mut write = GossipWrite::put(key, value);
         write.ttl_ms = ttl_ms;
         let written = match replace {
-            gossip::Replace::Nothing => self.write_gossip(write, None),
+            // The empty clock covers no value.
+            gossip::Replace::Nothing => self.write_gossip(write, Some("")),
             gossip::Replace::Seen(clock) => self.write_gossip(write, Some(&clock)),
             gossip::Replace::Everything => self.write_gossip(write.last_writer_wins(), None),
         };

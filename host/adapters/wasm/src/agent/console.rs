@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_types::TraceId;
-use quorate_types::limits::REASON_BYTES_MAX;
+use quorate_types::limits::{INLINE_BYTES_MAX, REASON_BYTES_MAX};
 use tracing::Span;
 
 use super::env::{AgentEnv, Level};
@@ -156,6 +156,16 @@ impl Console {
     /// Makes the guest's text fit for an error message.
     pub(super) fn redact(&self, text: &str) -> String {
         self.redactor.apply(text, REASON_BYTES_MAX)
+    }
+
+    pub(super) fn redact_event(&self, data: Vec<u8>) -> Vec<u8> {
+        self.redactor.event(&data, INLINE_BYTES_MAX).unwrap_or(data)
+    }
+
+    /// Whether the guest has written to standard error during this work item.
+    pub(super) fn has_errors(&mut self) -> bool {
+        self.flush();
+        !self.excerpt.is_empty()
     }
 
     /// Returns the message of a failure: what the guest wrote to standard error, and the `cause`.

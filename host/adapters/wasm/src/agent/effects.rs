@@ -65,13 +65,6 @@ impl PendingEffects {
         &self,
         env: &dyn AgentEnv,
     ) -> Result<Option<Box<Effects>>, AgentFault> {
-        if let Some(step) = self.events.lock().running_step_with_events() {
-            return Err(AgentFault::Invalid(format!(
-                "the step `{step}` has not ended, so its events would be lost; call `end-step`, \
-                 also to go on after a failure"
-            )));
-        }
-
         let events = self.events.lock().outside().to_vec();
         let changes = std::mem::take(&mut *self.changes.lock());
         if events.is_empty() && changes.is_empty() {
@@ -84,7 +77,7 @@ impl PendingEffects {
             .map_err(|error| AgentFault::Failed(format!("cannot store the state: {error}")))?;
 
         let effects = Effects { state, events, ..Effects::default() };
-        effects.check().map_err(|error| AgentFault::Invalid(error.to_string()))?;
+        effects.check().map_err(|error| AgentFault::BadAnswer(error.to_string()))?;
         Ok(Some(Box::new(effects)))
     }
 }

@@ -9,6 +9,7 @@
 //! | `/v1/…` | The HTTP API, as a worker of the deployment's namespace, within the grants |
 //! | `POST /sandbox/output` | Sends the body as the next part of the current call's reply |
 //! | `GET /sandbox/notice` | Waits, and answers `cancel` when the work has ended, or `drain` when the node hands its work over. With `?after=drain`, only the former. |
+//! | `POST /sandbox/redact` | Takes the `cause` of a failed step, and returns it as the journal would |
 //! | `GET /sandbox/files/PATH` | Reads a file of the source |
 //!
 //! The input of a task is its lease in the worker protocol, and the guest reports the attempt's end
@@ -113,6 +114,10 @@ impl Gateway {
 
         Ok(match (request.method.as_str(), route) {
             ("POST", "output") => write_output(work, &request.body).await,
+            ("POST", "redact") => {
+                let redacted = self.redactor.cause(&request.body, usize::MAX);
+                response(StatusCode::OK, redacted.map_or_else(|| request.body.clone(), Bytes::from))
+            }
             ("GET", "notice") => {
                 let notice = self.next_notice(work, query == "after=drain").await;
                 response(StatusCode::OK, Bytes::from_static(notice.as_bytes()))

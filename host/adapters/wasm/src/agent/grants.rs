@@ -4,6 +4,7 @@ use std::str::FromStr;
 
 use crate::contract::{InterfaceName, PREVIEW_1, same_contract};
 use crate::error::AdmitError;
+use crate::source::Source;
 
 pub(crate) const WORLD: &str = "quorate:agent/agent@0.1.0";
 const TYPES: &str = "quorate:common/types@0.1.0";
@@ -185,6 +186,14 @@ impl Grants {
 
     /// Every grant.
     pub const ALL: Self = Self(u32::MAX);
+
+    /// The grants of a deployment that names none. A component can use only what it imports, but
+    /// an interpreter can reach every route, so `api` depends on the worker's source.
+    pub fn default_for(component: &[u8]) -> Self {
+        let source = Source::read(component).ok().flatten();
+        let has_no_client = source.is_some_and(|it| it.description.uses_client == Some(false));
+        if has_no_client { Self(Self::ALL.0 & !Grant::Api.bit()) } else { Self::ALL }
+    }
 
     /// Returns the intersection of both sets.
     pub const fn and(self, other: Self) -> Self {

@@ -198,12 +198,13 @@ impl AgentComponent {
 
     /// Describes a worker from source to the cluster.
     pub fn source_version(&self) -> Option<SourceVersion> {
-        let Description { pausing, queues, .. } = &self.source.as_ref()?.description;
+        let Description { pausing, failing, queues, .. } = &self.source.as_ref()?.description;
         Some(SourceVersion {
             name: self.digest.short(),
             digest: self.digest,
             capabilities: self.descriptor.capabilities.clone(),
             pausing: pausing.clone(),
+            failing: failing.clone(),
             queues: queues.clone(),
         })
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use quorate_types::http_egress::{
     Chunks, EGRESS_BYTES_MAX, EgressError, EgressErrorKind as Kind, EgressRequest,
 };
-use quorate_types::passthrough::header_text;
 use tokio::time::{Instant, timeout_at};
 
 use super::host_calls::{HostResult, check_size};
@@ -51,8 +50,7 @@ impl AgentState {
                 ))
             })??;
 
-        // A value that is not UTF-8 is read as Latin-1, as browsers do.
-        let text = |value| String::from_utf8(value).unwrap_or_else(|it| header_text(it.as_bytes()));
+        let text = |value: Vec<u8>| String::from_utf8_lossy(&value).into_owned();
         let headers = response.headers.into_iter().map(|(name, value)| (name, text(value)));
         Ok(http::Response { status: response.status, headers: headers.collect(), body })
     }

@@ -14,7 +14,8 @@ use quorate_types::rng::Rng;
 use quorate_types::{Digest, Payload};
 use wasmtime::{PoolConcurrencyLimitError, Store};
 
-use super::console::{Console, LogLimit, WorkLabel};
+use super::actions::routable;
+use super::console::{LogLimit, WorkLabel};
 use super::effects::PendingEffects;
 use super::env::AgentEnv;
 use super::gateway::Gateway;
@@ -28,7 +29,7 @@ use super::work::{AgentFault, Completion, Turn, Work, WorkKind};
 use crate::agent::bindings::exports::quorate::agent::working;
 use crate::files::{AgentFiles, FileError, InstanceFiles};
 use crate::limits::{PREVIEW_1_CALL_BYTES_MAX, Slice};
-use crate::trap::reason;
+use crate::trap::{is_exception, is_oversized_call, reason};
 
 /// An agent whose instance is created on demand and replaced after a crash.
 pub struct AgentInstance {
@@ -140,6 +141,8 @@ impl AgentInstance {
             return Err(AgentFault::Invalid(reason.to_owned()));
         }
 
+        self.check_capability(&work)?;
+
         let _hold = self.component.shared.hold();
         let span = tracing::enabled!(tracing::Level::DEBUG).then(|| {
             let mut label = WorkLabel::default();
@@ -183,6 +186,22 @@ impl AgentInstance {
         Ok(Completion { result, effects })
     }
 
+    /// Refuses work that names no capability, if the agent would have to guess which one is meant.
+    fn check_capability(&self, work: &Work) -> Result<(), AgentFault> {
+        if !work.capability.is_empty() {
+            return Ok(());
+        }
+
+        let capabilities = routable(&self.component.descriptor().capabilities);
+        if capabilities.names().len() <= 1 {
+            return Ok(());
+        }
+        Err(AgentFault::Invalid(format!(
+            "it names no capability, and the agent has several; name one of: {}",
+            capabilities.names().join(", ")
+        )))
+    }
+
     /// Runs the work item, and retains the instance if it can run another.
     async fn work(
         &mut self,
@@ -208,7 +227,6 @@ impl AgentInstance {
             Entry::Working(ref agent) => agent.quorate_agent_working(),
             Entry::Program(program) => {
                 if let Some(run) = &mut instance.store.data_mut().workflow {
-                    // The program's end drops the store, with any children that are left in it.
                     run.batches_children = false;
                 }
                 let ticks = self.component.shared.hold();
@@ -221,20 +239,22 @@ impl AgentInstance {
         state.flush_metrics();
         match ended {
             Ok(answer) => {
-                let written = state.finish_workflow(answer.is_ok()).await;
-                let answer = answer.and_then(|result| written.map(|()| result));
+                let answer = answer.map_err(|reported| state.failure(reported));
+                if let Err(fault) = &answer {
+                    state.log_fault(fault);
+                }
+
+                let answer = state.end_workflow(answer.and_then(|it| payload(kind, it))).await;
                 state.end_work();
-                let answer = answer.map_err(|reported| fault(reported, &state.console.lock()));
                 self.instance = (!state.is_leaking()).then_some(instance);
-                payload(kind, answer?)
+                answer
             }
-            Err(_trap) if state.limiter.was_denied() => Err(AgentFault::OutOfMemory),
             Err(error) => {
-                let message = state.explain(&error);
-                let console = state.console.lock();
-                let (_span, reason) = (console.span().entered(), console.redact(&reason(&error)));
-                tracing::warn!(reason, "agent trapped; dropping its instance");
-                Err(AgentFault::Trapped(message))
+                if is_oversized_call(&error) {
+                    state.on_oversized_call();
+                }
+                let fault = fault_of_trap(state, &error);
+                state.end_workflow(Err(fault)).await
             }
         }
     }
@@ -387,14 +407,20 @@ fn payload(kind: WorkKind, answer: working::Payload) -> Result<Payload, AgentFau
     }
 }
 
-fn fault(reported: working::Fault, console: &Console) -> AgentFault {
-    match reported {
-        working::Fault::Invalid(reason) => AgentFault::Invalid(console.redact(&reason)),
-        working::Fault::UnsupportedSchema(schema) => {
-            AgentFault::Failed(format!("unsupported snapshot schema {schema}"))
-        }
-        working::Fault::OverBudget => AgentFault::Failed("budget exceeded".to_owned()),
-        working::Fault::Unavailable(ms) => AgentFault::Unavailable(ms),
-        working::Fault::Internal(reason) => AgentFault::Failed(console.redact(&reason)),
+/// An exception is most often caused by the work or by another service, so it is no crash.
+fn fault_of_trap(state: &AgentState, error: &wasmtime::Error) -> AgentFault {
+    if state.limiter.was_denied() {
+        return AgentFault::OutOfMemory;
     }
+
+    let message = state.explain(error);
+    let mut console = state.console.lock();
+    let _span = console.span().entered();
+    if is_exception(error, console.has_errors()) {
+        tracing::warn!(reason = message, "agent ended with an exception; dropping its instance");
+        return AgentFault::Failed(message);
+    }
+
+    tracing::warn!(reason = console.redact(&reason(error)), "agent trapped; dropping its instance");
+    AgentFault::Trapped(message)
 }

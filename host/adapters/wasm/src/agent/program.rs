@@ -93,7 +93,10 @@ impl Program {
                 }
                 Self::Module(start) => start.call_async(&mut store, ()).await,
             };
-            exited(store, accept(ended, &settings.success_statuses))
+
+            let mut state = store.into_data();
+            let exit = exited(&mut state, accept(ended, &settings.success_statuses));
+            state.end_workflow(exit).await
         };
         match listener {
             Some(listener) => relayed(running, Relay::new(&output, listener, position)).await?,

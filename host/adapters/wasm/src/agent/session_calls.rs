@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_types::http::check_task_addressable;
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::service::{Publication, StateQuery};
 use quorate_types::session::{
@@ -163,6 +164,7 @@ impl AgentState {
 
         let settings = SessionSettings::new(options.idle_ms, options.events_ms);
         turn.spec.session = Some(Box::new(SessionTarget { name, settings }));
+        check_task_addressable(&turn.spec).map_err(fault)?;
         Ok(turn)
     }
 
@@ -172,7 +174,7 @@ impl AgentState {
         mut turn: Submission,
         message: Vec<u8>,
     ) -> Result<(), Fault> {
-        if self.loaded_run().await?.stored_kind(&name, EntryKind::Step).is_none() {
+        if self.loaded_run().await?.journal.stored_kind(&name, EntryKind::Step).is_none() {
             turn.spec.input = self.store_value(message).await?;
         }
         if self.claim(&name, EntryKind::Step).await? {
@@ -180,9 +182,55 @@ impl AgentState {
         }
 
         let run = self.run()?;
-        run.interrupt(&[&name])?;
+        run.interrupt(&name)?;
         run.add(name, EntryContent::Send(Box::new(turn)));
         self.write_changes(None).await
+    }
+
+    async fn emit_event(&mut self, data: Vec<u8>) -> Result<(), Fault> {
+        let effects = self.effects()?;
+        check_size("an event", data.len(), INLINE_BYTES_MAX)?;
+        let data = self.console.lock().redact_event(data);
+        if self.env.journals().is_none() {
+            self.show("emitted", &data);
+            return Ok(());
+        }
+
+        if self.run()?.publisher.is_none() {
+            self.start_publisher().await?;
+        }
+        if effects.events.lock().outside_bytes() >= OUTSIDE_BYTES_MAX {
+            self.write_outside_events().await?;
+        }
+
+        effects.events.lock().emit(data.into())?;
+        effects.emitted.notify_one();
+        Ok(())
+    }
+
+    fn restart_events(&self) -> Result<(), Fault> {
+        let effects = self.effects()?;
+        effects.events.lock().restart_step()?;
+        effects.emitted.notify_one();
+        Ok(())
+    }
+
+    async fn send_turn(
+        &mut self,
+        name: String,
+        turn: Submission,
+        message: Vec<u8>,
+    ) -> Result<(), Fault> {
+        let effects = self.effects()?;
+        check_outside_steps(&effects, "a message")?;
+
+        if self.env.journals().is_none()
+            && let Some(to) = SessionId::of(&turn.spec)
+        {
+            self.show(&format!("would send to {to}:"), &message);
+            return Ok(());
+        }
+        self.send_once(name, turn, message).await
     }
 
     fn show(&self, what: &str, content: &[u8]) {
@@ -198,15 +246,16 @@ impl session::Host for AgentState {
     }
 
     async fn get(&mut self, key: String) -> HostResult<Option<Vec<u8>>> {
-        Ok(self.state_value(key).await)
+        let value = self.state_value(key).await;
+        self.answer(value)
     }
 
     fn set(&mut self, key: String, value: Vec<u8>) -> HostResult<()> {
-        Ok(self.change_state(key, Some(&value)))
+        self.answer(self.change_state(key, Some(&value)))
     }
 
     fn delete(&mut self, key: String) -> HostResult<()> {
-        Ok(self.change_state(key, None))
+        self.answer(self.change_state(key, None))
     }
 
     async fn keys(&mut self) -> HostResult<Vec<String>> {
@@ -217,30 +266,12 @@ impl session::Host for AgentState {
     }
 
     async fn emit(&mut self, data: Vec<u8>) -> HostResult<()> {
-        let effects = or_fault!(self.effects());
-        or_fault!(check_size("an event", data.len(), INLINE_BYTES_MAX));
-        if self.env.journals().is_none() {
-            self.show("emitted", &data);
-            return Ok(Ok(()));
-        }
-
-        if or_fault!(self.run()).publisher.is_none() {
-            or_fault!(self.start_publisher().await);
-        }
-        if effects.events.lock().outside_bytes() >= OUTSIDE_BYTES_MAX {
-            or_fault!(self.write_outside_events().await);
-        }
-
-        or_fault!(effects.events.lock().emit(data.into()));
-        effects.emitted.notify_one();
-        Ok(Ok(()))
+        let emitted = self.emit_event(data).await;
+        self.answer(emitted)
     }
 
     fn drop_events(&mut self) -> HostResult<()> {
-        let effects = or_fault!(self.effects());
-        or_fault!(effects.events.lock().restart_step());
-        effects.emitted.notify_one();
-        Ok(Ok(()))
+        self.answer(self.restart_events())
     }
 
     async fn send(
@@ -251,17 +282,10 @@ impl session::Host for AgentState {
         message: Vec<u8>,
         options: Option<SendOptions>,
     ) -> HostResult<()> {
-        let effects = or_fault!(self.effects());
-        or_fault!(check_outside_steps(&effects, "a message"));
-        let turn =
-            or_fault!(self.new_turn(capability, session, options.unwrap_or(DEFAULT_OPTIONS)));
-
-        if self.env.journals().is_none()
-            && let Some(to) = SessionId::of(&turn.spec)
-        {
-            self.show(&format!("would send to {to}:"), &message);
-            return Ok(Ok(()));
-        }
-        Ok(self.send_once(name, turn, message).await)
+        let sent = match self.new_turn(capability, session, options.unwrap_or(DEFAULT_OPTIONS)) {
+            Ok(turn) => self.send_turn(name, turn, message).await,
+            Err(refusal) => Err(refusal),
+        };
+        self.answer(sent)
     }
 }

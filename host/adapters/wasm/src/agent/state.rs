@@ -145,6 +145,19 @@ impl AgentState {
         self.console.lock().explain(&cause)
     }
 
+    /// Converts the fault with which a work item ends.
+    pub(super) fn failure(&self, fault: Fault) -> AgentFault {
+        match fault {
+            Fault::Invalid(reason) => AgentFault::Invalid(self.console.lock().redact(&reason)),
+            Fault::UnsupportedSchema(schema) => {
+                AgentFault::Failed(format!("unsupported snapshot schema {schema}"))
+            }
+            Fault::OverBudget => AgentFault::Failed("budget exceeded".to_owned()),
+            Fault::Unavailable(ms) => AgentFault::Unavailable(ms),
+            Fault::Internal(reason) => AgentFault::Failed(self.console.lock().redact(&reason)),
+        }
+    }
+
     pub(crate) fn start_work(&mut self, agent: &str, work: &Work, listener: Option<Listener>) {
         self.console.lock().start_work(agent, work);
 
@@ -167,6 +180,11 @@ impl AgentState {
             // The instance survived the denied allocation, so a later trap is its own fault.
             reservation.was_denied = false;
         }
+    }
+
+    /// Closes the WASI resources of a program that has ended, as dropping its store would.
+    pub(super) fn close_wasi(&mut self) {
+        self.wasi = None;
     }
 
     pub(super) fn end_work(&mut self) {

@@ -7,7 +7,7 @@ use quorate_types::session::StatePage;
 use quorate_types::task_event::EventsPublished;
 use quorate_types::worker::Deferral;
 use quorate_types::workflow::{JournalPage, JournalWrite, JournalWritten, Signal};
-use quorate_types::{RequestError, TaskDefinition, TaskId, Token};
+use quorate_types::{RequestError, TaskId, TaskSpec, Token};
 
 use super::actions::Action;
 
@@ -15,10 +15,10 @@ use super::actions::Action;
 /// unavailable, until the work is dropped.
 pub trait JournalEnv: Send + Sync {
     /// Returns the spec of the agent's task.
-    fn spec(&self, task: TaskId) -> Action<'_, TaskDefinition>;
+    fn spec(&self, task: TaskId) -> Action<'_, TaskSpec>;
 
     /// Checks a child as the log will, so that a bad one fails alone and not with its whole write.
-    fn check_child(&self, spec: &TaskDefinition) -> Result<(), RequestError>;
+    fn check_child(&self, spec: &TaskSpec) -> Result<(), RequestError>;
 
     /// Reads a page of the journal of the agent's task.
     fn read(&self, task: TaskId, after: u64) -> Action<'_, JournalPage>;
@@ -40,6 +40,10 @@ pub trait JournalEnv: Send + Sync {
 
     /// Ends an attempt, and pauses its run.
     fn pause(&self, pause: Pause) -> Action<'_, ()>;
+
+    /// Whether the cluster has feature level 28, from which the run of a plugin pauses on failure.
+    /// Below it, a node of release 0.1.0 may get the next attempt.
+    fn has_safe_defaults(&self) -> bool;
 
     /// Whether the node is about to stop.
     fn is_stopping(&self) -> bool;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_types::council::{Decided, Decisions, Proposal};
-use quorate_types::task_info::TaskInfo;
+use quorate_types::view::TaskView;
 use quorate_types::{RequestError, Submission, TaskId, TaskState, Time, Token};
 
 use crate::agent::AgentMessage;
@@ -17,7 +17,7 @@ const RECORDS_MAX: usize = 1_024;
 
 #[derive(Default)]
 pub(super) struct LoneActions {
-    tasks: Mutex<Vec<TaskInfo>>,
+    tasks: Mutex<Vec<TaskView>>,
     locks: Arc<Mutex<Locks>>,
     decisions: Mutex<Vec<Decided>>,
 }
@@ -63,7 +63,7 @@ fn next_number<T>(records: &[T]) -> Result<u64, RequestError> {
     Ok(records.len() as u64 + 1)
 }
 
-fn find(tasks: &mut [TaskInfo], id: TaskId) -> Result<&mut TaskInfo, RequestError> {
+fn find(tasks: &mut [TaskView], id: TaskId) -> Result<&mut TaskView, RequestError> {
     let found = tasks.iter_mut().find(|task| task.id == id);
     found.ok_or_else(|| RequestError::NotFound(format!("task {id}")))
 }
@@ -81,7 +81,7 @@ impl ActionsEnv for LoneActions {
                 return if prior.spec == spec { Ok(prior.id) } else { Err(reused_key()) };
             }
             let id = TaskId::new(Default::default(), next_number(&tasks)?);
-            tasks.push(TaskInfo {
+            tasks.push(TaskView {
                 id,
                 spec,
                 state: TaskState::Queued,
@@ -100,7 +100,7 @@ impl ActionsEnv for LoneActions {
         })
     }
 
-    fn task(&self, id: TaskId, wait_ms: u64) -> Action<'_, TaskInfo> {
+    fn task(&self, id: TaskId, wait_ms: u64) -> Action<'_, TaskView> {
         Box::pin(async move {
             let task = find(&mut self.tasks.lock(), id)?.clone();
             if wait_ms > 0 && !task.state.is_final() {

@@ -95,11 +95,7 @@ impl ClusterEnv for LoneCluster {
         write.check()?;
         let mut keys = self.gossip.lock();
         let key = keys.entry(write.key).or_default();
-        let seen = match write.clock {
-            Some(clock) => clock.get(WRITER),
-            None if write.lww || write.delete => key.writes,
-            None => 0,
-        };
+        let seen = write.clock.map_or(key.writes, |clock| clock.get(WRITER));
         key.values.retain(|(number, _)| *number > seen);
         let has_others = !key.values.is_empty();
         key.writes += 1;

@@ -57,7 +57,7 @@ pub struct LocalRun<'a> {
 }
 
 /// Passes the agent's reply to `write`, or returns a human-readable error. Work without a capability
-/// goes to the agent's first. Needs a tokio runtime with timers.
+/// goes to the agent's only one. Needs a tokio runtime with timers.
 pub async fn run_agent(
     run: LocalRun<'_>,
     mut work: Work,
@@ -75,8 +75,14 @@ pub async fn run_agent(
         .map_err(|error| format!("cannot unpack a mount: {error}"))?;
 
     if work.capability.is_empty() {
-        let first = routable(&agent.descriptor().capabilities).names().first().cloned();
-        work.capability = first.ok_or("the agent declares no capability")?;
+        work.capability = match routable(&agent.descriptor().capabilities).names() {
+            [] => return Err("the agent declares no capability".to_owned()),
+            [only] => only.clone(),
+            several => {
+                let names = several.join(", ");
+                return Err(format!("the agent has several capabilities; pass one to -c: {names}"));
+            }
+        };
     }
 
     let env: Arc<dyn AgentEnv> = Arc::new(InMemoryEnv::on(machine));

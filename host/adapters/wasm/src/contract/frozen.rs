@@ -1,6 +1,6 @@
 //! Checks that published WIT packages stay compatible. Each release is kept in `tests/wit` and
-//! compared structurally with `wit/`. New interfaces and host functions are allowed. Exported
-//! interfaces must not grow, because old components would lack the additions.
+//! compared structurally with `wit/` and the superseded versions. New interfaces and host functions
+//! are allowed. Exported interfaces must not grow, because old components would lack the additions.
 
 #![allow(clippy::unwrap_used, reason = "packages that cannot be read are a failed test")]
 
@@ -10,13 +10,14 @@ use std::path::{Path, PathBuf};
 
 use wit_parser::{Function, Resolve, Type, TypeDefKind, TypeId, WorldItem, WorldKey};
 
-/// In dependency order.
+/// The folders of `wit/` and of the releases in `tests/wit`, in dependency order.
 const PACKAGES: [&str; 14] = [
     "common",
     "host",
     "balancer",
     "balancer-0.2.0",
     "balancer-0.3.0",
+    "batching",
     "agent",
     "cluster",
     "actions",
@@ -24,9 +25,11 @@ const PACKAGES: [&str; 14] = [
     "replay",
     "session",
     "metrics",
-    "failure-0.0.1",
     "failure",
 ];
+
+/// The versions that only stored plugins use, in `src/policy/abi`.
+const SUPERSEDED: [&str; 3] = ["v0_1.wit", "v0_2.wit", "failure_v0_0.wit"];
 
 /// The definitions of types and functions as text, by name.
 type Items = BTreeMap<String, String>;
@@ -35,10 +38,14 @@ fn own() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-fn read(packages: &Path) -> Items {
+/// Returns the packages that a folder has.
+fn packages_in(folder: &Path) -> impl Iterator<Item = PathBuf> {
+    PACKAGES.map(|name| folder.join(name)).into_iter().filter(|path| path.exists())
+}
+
+fn read(packages: impl Iterator<Item = PathBuf>) -> Items {
     let mut resolve = Resolve::default();
-    // Older releases lack some packages.
-    for package in PACKAGES.map(|name| packages.join(name)).iter().filter(|path| path.exists()) {
+    for package in packages {
         resolve.push_path(package).unwrap();
     }
     let mut items = Items::new();
@@ -48,7 +55,7 @@ fn read(packages: &Path) -> Items {
     }
     for (_id, interface) in &resolve.interfaces {
         let Some(name) = &interface.name else { continue };
-        // The version keeps the two interfaces that are named `balancing` apart.
+        // The version keeps the interfaces that are named `balancing` apart.
         let package = &resolve.packages[interface.package.unwrap()].name;
         for (of, id) in &interface.types {
             items.insert(format!("{package}/{name}.{of}"), definition(&resolve, *id));
@@ -161,12 +168,13 @@ fn published_wit_is_unchanged() {
     let published = own().join("tests/wit");
     let versions: Vec<PathBuf> =
         fs::read_dir(published).unwrap().map(|dir| dir.unwrap().path()).collect();
-    let now = read(&own().join("../../../wit"));
+    let superseded = SUPERSEDED.map(|file| own().join("src/policy/abi").join(file));
+    let now = read(packages_in(&own().join("../../../wit")).chain(superseded));
     assert!(now.contains_key("quorate:balancer@0.1.0/balancing.[method]pool.pick"), "{now:?}");
     let mut compared = 0;
     for version in &versions {
         assert_eq!(
-            incompatibilities(&read(version), &now),
+            incompatibilities(&read(packages_in(version)), &now),
             Vec::<String>::new(),
             "{}",
             version.display()

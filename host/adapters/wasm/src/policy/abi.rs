@@ -1,6 +1,10 @@
 //! Abstracts over versions of the policy ABIs. Each supported version has generated bindings and
 //! an adapter that converts to the types of [`quorate_policy`].
+//!
+//! `wit/` has the current version of each interface. Slots, their history and backups hold compiled
+//! plugins, which nothing can migrate, so each superseded version stays here beside its adapter.
 
+mod batching;
 mod detailed;
 mod failure_v0_0;
 mod failure_v0_1;
@@ -15,6 +19,8 @@ use quorate_types::routing::EndpointDetails;
 use wasmtime::Store;
 use wasmtime::component::{Component, InstancePre, ResourceAny};
 
+use crate::contract::same_contract;
+use crate::inspect::ComponentInfo;
 use crate::policy::state::PolicyState;
 
 pub(crate) struct RawDescriptor {
@@ -148,11 +154,27 @@ pub(crate) struct AbiVersion<A: ?Sized> {
     pub(crate) fit: fn(InstancePre<PolicyState>) -> Fitted<A>,
 }
 
+const BALANCER_V0_1: &str = "quorate:balancer/balancing@0.1.0";
+
 pub(crate) const BALANCER_VERSIONS: &[AbiVersion<dyn BalancerAbi>] = &[
-    AbiVersion { export: "quorate:balancer/balancing@0.1.0", fit: v0_1::fit },
+    AbiVersion { export: "quorate:balancer/balancing@0.3.0", fit: fit_current_balancer },
     AbiVersion { export: "quorate:balancer/balancing@0.2.0", fit: v0_2::fit },
-    AbiVersion { export: "quorate:balancer/balancing@0.3.0", fit: v0_3::fit },
+    AbiVersion { export: BALANCER_V0_1, fit: v0_1::fit },
 ];
+
+fn fit_current_balancer(pre: InstancePre<PolicyState>) -> Fitted<dyn BalancerAbi> {
+    match pre.component().get_export_index(None, batching::EXPORT) {
+        Some(_export) => batching::fit(pre),
+        None => v0_3::fit(pre),
+    }
+}
+
+/// Whether a balancer may decline all agents. Its exports tell, before it is compiled.
+pub fn can_decline(balancer: &ComponentInfo) -> bool {
+    let always_picks =
+        |name: &String| same_contract(name, batching::EXPORT) || same_contract(name, BALANCER_V0_1);
+    !balancer.exports.iter().any(always_picks)
+}
 
 pub(crate) const FAILURE_VERSIONS: &[AbiVersion<dyn FailureAbi>] = &[
     AbiVersion { export: "quorate:failure/handling@0.1.0", fit: failure_v0_1::fit },

@@ -21,7 +21,7 @@ pub struct BalancerWorld;
 impl PolicyWorld for BalancerWorld {}
 
 impl World for BalancerWorld {
-    const NAME: &'static str = "quorate:balancer/policy@0.1.0";
+    const NAME: &'static str = "quorate:balancer/policy@0.3.0";
     const VERSIONS: &'static [AbiVersion<Self::Abi>] = BALANCER_VERSIONS;
 
     type Abi = dyn BalancerAbi;

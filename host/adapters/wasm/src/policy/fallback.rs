@@ -1,8 +1,9 @@
 //! A policy that falls back to native code when its component fails.
 //!
 //! When the component traps, exceeds its budget, gives an illegal answer or rejects a table, the
-//! native policy of the same name makes the current decision, and a new instance is created. The
-//! failed instance's learned state is lost. The host's measurements and circuit breakers survive.
+//! native policy of the same name, or else a default one, makes the current decision, and a new
+//! instance is created. The failed instance's learned state is lost. The host's measurements and
+//! circuit breakers survive.
 //!
 //! Policies have no clock, so backoff is counted in decisions. The first failure restarts the
 //! component immediately, and each further failure waits four times as long. A long run of

@@ -1,4 +1,4 @@
-//! Differential tests. Each built-in policy exists as a component and as an independent native
+//! Differential tests. Each fallback balancer exists as a component and as an independent native
 //! implementation. For any sequence of operations, both must produce the same picks, errors and
 //! snapshots.
 
@@ -158,7 +158,7 @@ impl Pair {
     ) -> Result<(), TestCaseError> {
         let (component, native) = policy.open(seed, Some(saved));
         self.component = component.unwrap();
-        self.native = native.unwrap();
+        self.native = native.unwrap().unwrap();
         let columns = policy.columns(&self.slots, &[1, 0, 500_000, 2]);
         let given = self.component.replace(2, &self.slots, &columns);
         compare(&given, &self.native.replace(2, &self.slots, &columns))?;
@@ -181,7 +181,8 @@ impl Policy {
         Self { name, configs, component }
     }
 
-    fn open(&self, seed: u64, prior: Option<&Snapshot>) -> (Opened, Opened) {
+    /// Opens the component, and the native policy if there is one.
+    fn open(&self, seed: u64, prior: Option<&Snapshot>) -> (Opened, Option<Opened>) {
         let [config, native_config] = self.configs.map(str::as_bytes);
         let component = match prior {
             Some(prior) => self.component.restore(config, seed, prior),
@@ -193,7 +194,7 @@ impl Policy {
                 panic!("{}: {error}", self.name)
             }
         });
-        let native = quorate_policy::open(self.name, native_config, seed, prior).unwrap();
+        let native = quorate_policy::open(self.name, native_config, seed, prior);
         (component.map(|policy| Box::new(policy) as Box<dyn Balancer>), native)
     }
 
@@ -225,13 +226,16 @@ fn compare<T: PartialEq + std::fmt::Debug>(
 fn difference(name: &'static str, configs: [&'static str; 2], runner: Config) -> Option<String> {
     let policy = Policy::new(name, configs);
     let (component, native) = policy.open(0, None);
-    assert_eq!(component.unwrap().describe(), native.unwrap().describe());
+    assert_eq!(component.unwrap().describe(), native.unwrap().unwrap().describe());
     let config = Config { failure_persistence: None, ..runner };
     let sequence = (any::<u64>(), vec(operation(), 1..60));
     let outcome = TestRunner::new(config).run(&sequence, |(seed, operations)| {
         let (component, native) = policy.open(seed, None);
-        let mut pair =
-            Pair { component: component.unwrap(), native: native.unwrap(), slots: Vec::new() };
+        let mut pair = Pair {
+            component: component.unwrap(),
+            native: native.unwrap().unwrap(),
+            slots: Vec::new(),
+        };
         let replace = Operation::Replace { slots: (0..8).collect(), values: vec![0, 3, 1] };
         pair.operation(&policy, &replace)?;
         operations.iter().try_for_each(|operation| pair.operation(&policy, operation))
@@ -251,41 +255,6 @@ fn round_robin_agrees() {
 }
 
 #[test]
-fn least_used_agrees() {
-    agree("least-used", "{}");
-}
-
-#[test]
-fn load_aware_agrees() {
-    agree("load-aware", "");
-}
-
-#[test]
-fn softmax_agrees() {
-    agree("softmax", "");
-}
-
-#[test]
-fn softmax_agrees_when_it_is_cold() {
-    agree("softmax", r#"{"temperature": 20}"#);
-}
-
-#[test]
-fn q_learning_agrees() {
-    agree("q-learning", "");
-}
-
-#[test]
-fn bandit_agrees() {
-    agree("bandit", "");
-}
-
-#[test]
-fn bandit_agrees_when_it_forgets_fast() {
-    agree("bandit", r#"{"window": 1}"#);
-}
-
-#[test]
 fn peak_ewma_agrees() {
     agree("peak-ewma", "");
 }
@@ -293,31 +262,6 @@ fn peak_ewma_agrees() {
 #[test]
 fn peak_ewma_agrees_when_it_forgets_fast_and_draws_few() {
     agree("peak-ewma", r#"{"choices": 2, "half-life": 1}"#);
-}
-
-#[test]
-fn weighted_agrees() {
-    agree("weighted", "");
-}
-
-#[test]
-fn least_connections_agrees() {
-    agree("least-connections", "");
-}
-
-#[test]
-fn least_connections_agrees_when_it_draws_many() {
-    agree("least-connections", r#"{"choices": 7}"#);
-}
-
-#[test]
-fn prequal_agrees() {
-    agree("prequal", "");
-}
-
-#[test]
-fn prequal_agrees_when_half_are_hot_and_it_draws_few() {
-    agree("prequal", r#"{"choices": 3, "quantile": 50}"#);
 }
 
 #[test]
@@ -358,7 +302,7 @@ const READ: [(&str, usize, usize); 11] = [
 ];
 
 #[test]
-fn configurations_and_saved_states_are_refused_alike() {
+fn bad_configurations_and_saved_states_are_refused() {
     let configs = [
         "",
         " {} ",
@@ -379,7 +323,6 @@ fn configurations_and_saved_states_are_refused_alike() {
     let mut bodies = vec![state(800_000, 9), state(1_000_001, 9), state(800_000, 10)];
     bodies.extend([0, 4, 8, 20, 21].map(|len| vec![0; len]));
     bodies.extend([12, 24, 40].map(|len| vec![255; len]));
-    assert_eq!(READ.map(|(name, ..)| name), quorate_policy::native::NAMES);
     for (name, configs_read, states_read) in READ {
         let mut opened = 0;
         for config in configs {
@@ -392,9 +335,12 @@ fn configurations_and_saved_states_are_refused_alike() {
             for prior in priors {
                 let (component, native) = policy.open(1, prior.as_ref());
                 let saved = |policy: Box<dyn Balancer>| { policy }.save();
-                let (component, native) = (component.and_then(saved), native.and_then(saved));
-                let case = format!("{name} {config} {prior:?}");
-                opened += usize::from(compare(&component, &native).expect(&case));
+                let component = component.and_then(saved);
+                opened += usize::from(component.is_ok());
+                if let Some(native) = native {
+                    let case = format!("{name} {config} {prior:?}");
+                    compare(&component, &native.and_then(saved)).expect(&case);
+                }
             }
         }
         assert_eq!(opened, configs_read * states_read, "{name}");

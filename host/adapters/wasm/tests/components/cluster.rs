@@ -160,7 +160,7 @@ async fn requests_and_results_cross_the_sandbox_and_errors_are_faults() {
 
     run(agent, "add k a\nflash k b\nreplace k c n1.f:3\ndelete k").await.unwrap();
     let writes = [
-        GossipWrite::put("k", "a"),
+        GossipWrite::put("k", "a").replacing("".parse().unwrap()),
         GossipWrite::put("k", "b").last_writer_wins().ttl_ms(1),
         GossipWrite::put("k", "c").replacing("n1.f:3".parse().unwrap()),
         GossipWrite::delete("k"),

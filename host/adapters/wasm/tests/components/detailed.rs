@@ -1,8 +1,8 @@
-//! The host's side of `quorate:balancer@0.2.0`, and the conformance checks for that version.
+//! The host's side of a balancer that reads details, and the conformance checks for it.
 
 use std::sync::{Arc, LazyLock};
 
-use quorate_policy::{Balancer, Decision, Fault, Feature, Slot, Work};
+use quorate_policy::{Balancer, Decision, Fault, Feature, Observation, Outcome, Slot, Work};
 use quorate_types::member::Labels;
 use quorate_types::routing::{EndpointDetails, EndpointIdentity, MetricReport, WorkInputs};
 use quorate_wasm::conformance::{check_balancer, smoke_test};
@@ -194,19 +194,44 @@ fn oversized_inputs_are_refused_with_the_limit() {
 }
 
 #[test]
-fn state_survives_swaps_within_and_between_versions_of_the_interface() {
-    let released = HOST.admit(builtin::find("round-robin").unwrap().bytes).unwrap();
-    let mut policy = GuardedBalancer::open(Arc::clone(&released), b"", 1).unwrap();
+fn state_survives_swaps_with_and_without_batching() {
+    let batched = HOST.admit(builtin::find("round-robin").unwrap().bytes).unwrap();
+    let mut policy = GuardedBalancer::open(Arc::clone(&batched), b"", 1).unwrap();
     fill(&mut policy, &SLOTS);
     assert_eq!(policy.choose(0, &Work::default()), Ok(Some(5)));
 
     // A policy that lost the state would start at slot 5 again.
-    for (next, expected) in [(probe(), [6, 7, 5]), (probe(), [6, 7, 5]), (released, [6, 7, 5])] {
+    for (next, expected) in [(probe(), [6, 7, 5]), (probe(), [6, 7, 5]), (batched, [6, 7, 5])] {
         policy = GuardedBalancer::restore(next, b"", 1, &policy.save().unwrap()).unwrap();
         fill(&mut policy, &SLOTS);
         let picks = [0, 1, 2].map(|key| policy.choose(key, &Work::default()).unwrap());
         assert_eq!(picks, expected.map(Some));
         assert!(!policy.last_was_fallback());
+    }
+}
+
+#[test]
+fn stored_balancers_of_superseded_versions_pick_like_the_current_build() {
+    const V0_1: &[u8] = include_bytes!("../../../../../tests/fixtures/v1/plugins/balancer.wasm");
+    const V0_2: &[u8] =
+        include_bytes!("../../../../../tests/fixtures/v14/plugins/balancer-0.2.0.wasm");
+
+    let route = |bytes: &[u8]| {
+        let mut policy = GuardedBalancer::open(HOST.admit(bytes).unwrap(), b"", 1).unwrap();
+        fill(&mut policy, &SLOTS);
+
+        let mut picked = Vec::new();
+        for key in 0..200 {
+            let slot = policy.choose(key, &Work::default()).unwrap().unwrap();
+            let outcome = if slot == 5 { Outcome::Error } else { Outcome::Ok };
+            policy.observe(&[Observation::new(slot, 900, outcome)]).unwrap();
+            picked.push(slot);
+        }
+        assert_eq!(policy.counters().read(), GuardCounts::default());
+        (picked, policy.save().unwrap())
+    };
+    for (name, stored) in [("q-learning", V0_1), ("zone", V0_2)] {
+        assert_eq!(route(stored), route(builtin::find(name).unwrap().bytes), "{name}");
     }
 }
 

@@ -99,7 +99,7 @@ fn failed_batch_falls_back_as_a_whole() {
 #[test]
 fn fallback_sees_current_columns() {
     let component = admit(
-        PolicyGuest::named("least-used").features(&["in-flight"]).body("pick", "(unreachable)"),
+        PolicyGuest::named("peak-ewma").features(&["in-flight"]).body("pick", "(unreachable)"),
     );
     let mut policy = GuardedBalancer::open(component, b"", 1).unwrap();
     policy.replace(1, &[5, 6, 7], &[4, 2, 9]).unwrap();
@@ -110,6 +110,16 @@ fn fallback_sees_current_columns() {
     assert_eq!(policy.pick(0, 1), Ok(Some(7)));
     policy.replace(2, &[5, 6], &[3, 2]).unwrap();
     assert_eq!(policy.pick(0, 1), Ok(Some(6)));
+}
+
+#[test]
+fn policy_without_a_native_build_falls_back_to_round_robin() {
+    let component = admit(
+        PolicyGuest::named("least-used").features(&["in-flight"]).body("pick", "(unreachable)"),
+    );
+    let mut policy = GuardedBalancer::open(component, b"", 1).unwrap();
+    policy.replace(1, &[5, 6, 7], &[9, 0, 9]).unwrap();
+    assert_eq!([0, 1, 2].map(|key| policy.pick(key, 1).unwrap()), [5, 6, 7].map(Some));
 }
 
 #[test]

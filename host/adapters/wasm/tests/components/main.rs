@@ -10,6 +10,7 @@ mod guests;
 mod actions;
 mod agents;
 mod agreement;
+mod balancers;
 mod builtins;
 mod cluster;
 mod code_index;

@@ -172,7 +172,7 @@ async fn panic_has_its_message_and_line_but_no_secret() {
         let mut guest = Guest::start(probe, Grants::ALL);
         guest.answer("print earlier").await;
         let fault = guest.fails("panic out of cheese", "out of cheese").await;
-        assert_eq!(fault.is_crash(), probe == Agent);
+        assert!(!fault.is_crash(), "{fault}");
         assert!(
             fault.to_string().contains("src/lib.rs:") && !fault.to_string().contains("earlier")
         );

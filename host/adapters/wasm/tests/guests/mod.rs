@@ -216,7 +216,7 @@ impl PolicyGuest {
                 (func $new (param i32) (result i32)))"#
         );
         let core = core(self.name, &imports, self.memory_pages, &rest);
-        let balancer = package(&wit().join("balancer"))
+        let balancer = include_str!("../../src/policy/abi/v0_1.wit")
             .replace("quorate:balancer@0.1.0", &format!("quorate:balancer@{}", self.version));
         wrap(&core, &[package(&wit().join("common")), balancer], "quorate:balancer/policy")
     }
@@ -262,6 +262,17 @@ pub(crate) fn agent_crashing_at_start() -> Vec<u8> {
     let trap = format!("{header} (if (i64.ne (call $now) (i64.const 0)) (then unreachable))");
     let packages = ["common", "host", "agent"].map(|folder| package(&wit().join(folder)));
     let core = agent_core(&["now"], "(call $internal)").replace(header, &trap);
+    wrap(&core, &packages, "quorate:agent/agent")
+}
+
+/// An agent with the capabilities `dig` and `digger`, which answers all work with its name.
+pub(crate) fn agent_with_two_capabilities() -> Vec<u8> {
+    let one = "(i32.store (i32.const 140) (i32.const 1))";
+    let two = "(i32.store (i32.const 140) (i32.const 2))
+        (i32.store (i32.const 152) (i32.const 64))
+        (i32.store (i32.const 156) (i32.const 6))";
+    let packages = ["common", "host", "agent"].map(|folder| package(&wit().join(folder)));
+    let core = agent_core(&[], "(call $inline (i32.const 64) (i32.const 6))").replace(one, two);
     wrap(&core, &packages, "quorate:agent/agent")
 }
 

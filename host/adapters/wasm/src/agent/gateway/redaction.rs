@@ -1,9 +1,12 @@
-//! Removes secrets from the errors, notes and events that a worker from source reports itself.
+//! Finds the errors, notes and events in the reports of a worker from source, and redacts them.
 //!
 //! Results and the values of steps stay as they are, as they do for a component.
 
 use bytes::Bytes;
+use quorate_types::Payload;
+use quorate_types::limits::{INLINE_BYTES_MAX, NOTE_BYTES_MAX, REASON_BYTES_MAX};
 use quorate_types::workflow::note;
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::agent::redact::Redactor;
@@ -16,29 +19,49 @@ pub(super) fn redacted(redactor: &Redactor, action: &str, body: &[u8]) -> Option
     }
     let mut report: Value = serde_json::from_slice(body).ok()?;
 
-    let mut has_changed = false;
-    let mut redact = |value: Option<&mut Value>| {
-        if let Some(Value::String(text)) = value {
-            let redacted = redactor.apply(text, usize::MAX / 2);
-            has_changed |= redacted != *text;
-            *text = redacted;
-        }
+    let text = |data: &[u8], bytes_max: usize| {
+        let text = String::from_utf8_lossy(data);
+        let has_secret = redactor.apply(&text, usize::MAX / 2) != text;
+        // The API would refuse a text that the marks have made too long.
+        has_secret.then(|| redactor.apply(&text, bytes_max).into_bytes())
     };
+    let error = |data: &[u8]| text(data, REASON_BYTES_MAX);
+    let event = |data: &[u8]| redactor.event(data, INLINE_BYTES_MAX);
+    let cause = |data: &[u8]| redactor.cause(data, note::VALUE_BYTES_MAX);
 
-    redact(report.get_mut("reason"));
-    redact(report.get_mut("note"));
-    for event in items(&mut report, "events") {
-        redact(event.get_mut("data"));
+    let mut has_changed = replace(&mut report, "reason", error);
+    has_changed |= replace(&mut report, "note", |data| text(data, NOTE_BYTES_MAX));
+    for item in items(&mut report, "events") {
+        has_changed |= replace(item, "data", event);
     }
     for entry in items(&mut report, "entries") {
-        redact(entry.get_mut("error"));
-        if entry["name"].as_str().is_some_and(|name| name.starts_with(note::FAILED)) {
-            redact(entry.get_mut("value"));
-            redact(entry.pointer_mut("/value/text"));
+        has_changed |= replace(entry, "error", error);
+        has_changed |= replace(entry, "cause", cause);
+
+        let name = entry["name"].as_str().unwrap_or_default();
+        if name.starts_with(note::FAILED) {
+            has_changed |= replace(entry, "value", error);
+        } else if name.starts_with(note::ABORTED) {
+            has_changed |= replace(entry, "value", event);
         }
     }
 
     has_changed.then(|| report.to_string().into())
+}
+
+/// Redacts the content of a field, which is a string or a payload in any of the API's encodings.
+/// Returns whether the field has changed.
+fn replace(record: &mut Value, field: &str, redact: impl Fn(&[u8]) -> Option<Vec<u8>>) -> bool {
+    let Some(value) = record.get_mut(field) else { return false };
+    let Ok(Payload::Inline(data)) = Payload::deserialize(&*value) else { return false };
+    let Some(redacted) = redact(&data) else { return false };
+
+    *value = if value.is_string() {
+        String::from_utf8_lossy(&redacted).into()
+    } else {
+        serde_json::json!(Payload::Inline(redacted.into()))
+    };
+    true
 }
 
 fn items<'a>(report: &'a mut Value, field: &str) -> impl Iterator<Item = &'a mut Value> {
@@ -52,22 +75,27 @@ mod tests {
     use super::*;
 
     fn apply(action: &str, report: &Value) -> Option<Value> {
-        let redactor = Redactor::new(&["sk-é\"1".to_owned()]);
+        let redactor = Redactor::new(&["sk-é\"1".to_owned(), "5432".to_owned()]);
         let body = redacted(&redactor, action, report.to_string().as_bytes())?;
         Some(serde_json::from_slice(&body).unwrap())
     }
 
     #[test]
-    fn errors_and_events_lose_secrets_and_values_keep_them() {
+    fn typescript_errors_and_events_lose_secrets_and_values_keep_them() {
         let write = |text: &str| {
+            let cause = json!({"message": text}).to_string();
             json!({
                 "token": u64::MAX,
                 "entries": [
                     {"name": "kept", "value": {"text": "sk-é\"1"}},
-                    {"name": "failed", "error": text},
+                    {"name": "failed", "error": text, "cause": cause},
                     {"name": "$failed/1/pay", "value": {"text": text}},
+                    {"name": "$aborted/ask", "value": {"text": json!([text]).to_string()}},
                 ],
-                "events": [{"seq": 1, "data": json!(text).to_string()}],
+                "events": [
+                    {"seq": 1, "data": json!(text).to_string()},
+                    {"seq": 2, "data": r#"{"order":154321}"#},
+                ],
             })
         };
 
@@ -77,5 +105,35 @@ mod tests {
             apply("fail", &json!({"reason": "sk-é\"1"})),
             Some(json!({"reason": "[redacted]"}))
         );
+    }
+
+    #[test]
+    fn python_payloads_are_decoded_first() {
+        // These are `port 5432` and `"port 5432"`.
+        let (error, event) = (json!({"base64": "cG9ydCA1NDMy"}), "InBvcnQgNTQzMiI=");
+        let write = |error_note: &Value, data: Value, cause: &str| {
+            json!({
+                "entries": [
+                    {"name": "kept", "value": error},
+                    {"name": "$failed/1/pay", "value": error_note},
+                    {"name": "pay", "cause": cause},
+                ],
+                "events": [{"seq": 1, "data": data, "in_step": false}],
+            })
+        };
+
+        let sent = write(&error, json!({"base64": event}), r#"{"message":"sk-\u00e9\"1"}"#);
+        let expected = write(
+            &json!({"text": "port [redacted]"}),
+            json!({"text": r#""port [redacted]""#}),
+            r#"{"message":"[redacted]"}"#,
+        );
+        assert_eq!(apply("journal", &sent), Some(expected));
+    }
+
+    #[test]
+    fn redacted_note_stays_within_its_limit() {
+        let report = apply("progress", &json!({"note": "5432 ".repeat(50)})).unwrap();
+        assert_eq!(report["note"].as_str().unwrap().len(), NOTE_BYTES_MAX);
     }
 }

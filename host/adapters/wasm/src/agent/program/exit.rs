@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use wasmtime::Store;
 use wasmtime_wasi::I32Exit;
 
 use crate::agent::state::AgentState;
@@ -24,18 +23,17 @@ pub(super) fn accept(ended: wasmtime::Result<()>, statuses: &BTreeSet<u8>) -> wa
     })
 }
 
-/// Interprets the way in which a program ended, and frees its instance.
+/// Interprets the way in which a program ended.
 pub(super) fn exited(
-    mut store: Store<AgentState>,
+    state: &mut AgentState,
     ended: wasmtime::Result<()>,
 ) -> Result<(), AgentFault> {
-    store.data_mut().flush_metrics();
+    state.flush_metrics();
 
     let Err(error) = ended else { return Ok(()) };
     if let Some(error) = error.downcast_ref::<BufferError>() {
         return Err(overflow(*error));
     }
-    let state = store.data();
     Err(match error.downcast_ref::<I32Exit>() {
         Some(I32Exit(0)) => return Ok(()),
         Some(I32Exit(EXIT_INVALID)) => AgentFault::Invalid(state.explain(&error)),

@@ -53,8 +53,16 @@ struct Ended {
 }
 
 impl Ended {
-    fn exit(self) -> Result<(), AgentFault> {
-        exited(self.store, self.result)
+    fn exit(mut self) -> Result<(), AgentFault> {
+        exited(self.store.data_mut(), self.result)
+    }
+
+    /// Like [`Self::exit`], but also returns the state, in which a task's workflow has yet to end.
+    fn exit_with_state(self) -> (Result<(), AgentFault>, Box<AgentState>) {
+        let mut state = Box::new(self.store.into_data());
+        let exit = exited(&mut state, self.result);
+        state.close_wasi();
+        (exit, state)
     }
 }
 
@@ -88,23 +96,38 @@ impl Exchange<'_> {
             let result = call(&proxy, &mut store, request, sender).await;
             Ended { store, result }
         });
-        let finished = self.finish(handler, receiver, settings, &console).await?;
+        let mut state = None;
+        let finished = self.finish(handler, receiver, settings, &console, &mut state).await;
+        let outcome = finished.and_then(|finished| self.outcome(finished, &console, env.now_ms()));
+        match state {
+            Some(mut state) => state.end_workflow(outcome).await,
+            None => outcome,
+        }
+    }
 
+    fn outcome(
+        &self,
+        finished: Finished,
+        console: &SharedConsole,
+        now_ms: u64,
+    ) -> Result<(), AgentFault> {
         let mut console = console.lock();
         let head = finished.map_err(|cause| AgentFault::Failed(console.explain(&cause)))?;
         if self.work.http.is_some() || head.status.is_success() {
             return Ok(());
         }
-        Err(post::fault(&head, &self.output.take(), &mut console, env.now_ms()))
+        Err(post::fault(&head, &self.output.take(), &mut console, now_ms))
     }
 
-    /// Runs the handler until it has finished its response, or has ended.
+    /// Runs the handler until it has finished its response, or has ended. A task's handler leaves its
+    /// state in `left`.
     async fn finish(
         &self,
         handler: BoxFuture<'static, Ended>,
         receiver: oneshot::Receiver<HandlerResult>,
         settings: &AgentSettings,
         console: &SharedConsole,
+        left: &mut Option<Box<AgentState>>,
     ) -> Result<Finished, AgentFault> {
         let is_call = self.work.kind == WorkKind::Call;
         let has_ended = SetOnce::new();
@@ -130,13 +153,15 @@ impl Exchange<'_> {
         if is_call && matches!(finished, Some(Ok(_))) {
             log_late_failure(console, ended.exit());
         } else {
-            ended.exit()?;
+            let (exit, state) = ended.exit_with_state();
+            *left = (!is_call).then_some(state);
+            exit?;
         }
 
         match finished {
             Some(finished) => Ok(finished),
             None if self.streams => Ok(Err(UNFINISHED.to_owned())),
-            // Earlier releases let a clean return end the body, and handlers may rely on that.
+            // A clean return ends the body.
             None => read.await,
         }
     }

@@ -1,14 +1,17 @@
-//! Adapter for version 0.1 of the balancer ABI.
+//! Adapter for stored balancers of version 0.1, which `v0_1.wit` defines.
 
-use quorate_policy::{Fault, Observation, Outcome, Slot, Snapshot};
+use quorate_policy::{Fault, Observation, Slot, Snapshot};
 use wasmtime::component::{Component, InstancePre, ResourceAny};
 
+use super::batching::Ended;
 use super::{
     BalancerAbi, Fitted, GuestResult, GuestStore, Lifecycle, Patch, PolicyFactory, RawDescriptor,
     fault,
 };
-use crate::policy::bindings::policy::exports::quorate::balancer::balancing::{self, GuestPool};
-use crate::policy::bindings::policy::{Policy, PolicyPre};
+use crate::policy::bindings::policy_v0_1::exports::quorate::balancer::balancing::{
+    self, GuestPool,
+};
+use crate::policy::bindings::policy_v0_1::{Policy, PolicyPre};
 use crate::policy::state::PolicyState;
 
 struct FactoryV1(PolicyPre<PolicyState>);
@@ -30,15 +33,7 @@ impl PolicyFactory<dyn BalancerAbi> for FactoryV1 {
 
 struct AdapterV1 {
     policy: Policy,
-    /// Column buffers for `observe`, reused between calls.
     ended: Ended,
-}
-
-#[derive(Default)]
-struct Ended {
-    slots: Vec<Slot>,
-    latencies_us: Vec<u64>,
-    outcomes: Vec<balancing::Outcome>,
 }
 
 impl AdapterV1 {
@@ -134,22 +129,5 @@ impl BalancerAbi for AdapterV1 {
         self.ended.fill(ended);
         let Ended { slots, latencies_us, outcomes } = &self.ended;
         self.pool().call_observe(store, pool, slots, latencies_us, outcomes)
-    }
-}
-
-impl Ended {
-    fn fill(&mut self, ended: &[Observation]) {
-        self.slots.clear();
-        self.latencies_us.clear();
-        self.outcomes.clear();
-        self.slots.extend(ended.iter().map(|one| one.slot));
-        self.latencies_us.extend(ended.iter().map(|one| one.latency_us));
-        self.outcomes.extend(ended.iter().map(|one| match one.outcome {
-            Outcome::Ok => balancing::Outcome::Ok,
-            Outcome::Error => balancing::Outcome::Error,
-            Outcome::Timeout => balancing::Outcome::Timeout,
-            Outcome::Refused => balancing::Outcome::Refused,
-            Outcome::Unused => balancing::Outcome::Unused,
-        }));
     }
 }

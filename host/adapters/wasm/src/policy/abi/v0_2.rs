@@ -1,4 +1,4 @@
-//! Adapter for version 0.2 of the balancer ABI.
+//! Adapter for stored balancers of version 0.2, which `v0_2.wit` defines.
 
 use quorate_policy::{Decision, Inputs, Observation, Work};
 

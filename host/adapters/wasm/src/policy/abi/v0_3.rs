@@ -1,11 +1,11 @@
-//! Adapter for version 0.3 of the balancer ABI.
+//! Adapter for `wit/balancer`.
 
 use quorate_policy::{Decision, Inputs, Observation, Work};
 use quorate_types::routing::Rejection;
 
 use super::detailed::named;
-use crate::policy::bindings::policy_v0_3::exports::quorate::balancer::balancing;
-use crate::policy::bindings::policy_v0_3::{Policy, PolicyPre};
+use crate::policy::bindings::policy::exports::quorate::balancer::balancing;
+use crate::policy::bindings::policy::{Policy, PolicyPre};
 
 super::detailed::adapter!();
 

@@ -56,12 +56,9 @@ impl Native {
 
     pub(super) fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) {
         let Some(balancer) = self.balancer.as_mut().filter(|_| self.current) else { return };
-        let wants = balancer.describe().features.contains(&feature);
-        self.current = if wants {
-            balancer.patch(feature, slots, values).is_ok()
-        } else {
-            !balancer.describe().features.iter().any(|wanted| stand_in(*wanted) == Some(feature))
-        };
+        if balancer.describe().features.contains(&feature) {
+            self.current = balancer.patch(feature, slots, values).is_ok();
+        }
     }
 
     pub(super) fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
@@ -115,8 +112,7 @@ impl Table {
         let length = self.members.len();
         let mut columns = Vec::with_capacity(wanted.len() * length);
         for feature in wanted {
-            let position = |wanted| had.iter().position(|one| *one == wanted);
-            match position(*feature).or_else(|| position(stand_in(*feature)?)) {
+            match had.iter().position(|one| one == feature) {
                 Some(index) => {
                     columns.extend_from_slice(&self.columns[index * length..(index + 1) * length]);
                 }
@@ -125,11 +121,6 @@ impl Table {
         }
         columns
     }
-}
-
-/// The column that replaces a missing one. An earlier release's `least-used` has only the first.
-fn stand_in(feature: Feature) -> Option<Feature> {
-    (feature == Feature::TotalInFlight).then_some(Feature::InFlight)
 }
 
 const fn neutral(feature: Feature) -> i64 {
