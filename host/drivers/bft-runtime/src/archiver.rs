@@ -153,7 +153,7 @@ impl<RT: AsyncRuntime, D: Disk> Archiver<RT, D> {
     }
 }
 
-async fn write<D: Disk>(
+pub(crate) async fn write<D: Disk>(
     archive: &Archive<D>,
     height: u64,
     epoch: Option<u64>,

@@ -31,6 +31,7 @@ use crate::log_writer::{self, Batch};
 use crate::metrics::{CouncilMetrics, SharedMetrics};
 use crate::peer_auth::{RandomSource, Received, Sessions};
 use crate::repair::{Repairer, Requests};
+use crate::restore;
 use crate::service::{CouncilHandle, Waiters, read, rejection};
 
 mod outbound;
@@ -56,6 +57,12 @@ pub enum OpenError {
     /// The node's log rejected the reset.
     #[error("cannot reset the council log: {0}")]
     Log(String),
+    /// The archive does not match the genesis.
+    #[error(
+        "`decisions` in the data directory belongs to a council with another genesis; put that \
+         genesis back, or move `decisions` away to start the new council"
+    )]
+    OtherCouncil,
 }
 
 /// The dependencies of a council replica.
@@ -164,7 +171,7 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Network>(
     let mut records = log.read(GroupId::COUNCIL, Index(0)..Index(u64::MAX));
     let written = forgotten + u64::try_from(records.len()).unwrap_or(u64::MAX);
     let forgets = byzantine == Some(ByzantineBehaviour::Amnesiac);
-    let position = position.filter(|_position| !forgets);
+    let mut position = position.filter(|_position| !forgets);
     let own = Bytes::copy_from_slice(&Digest::from(key).0);
     let wrote = archive.key().await?;
     if forgets || wrote.as_ref() != Some(&own) {
@@ -175,8 +182,19 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Network>(
         }
         archive.write_key(own).await?;
     }
-    let records: Option<Vec<_>> =
-        records.iter().map(|record| cbor::decode(&record.payload, FRAME_BYTES_MAX).ok()).collect();
+
+    let mut checkpoint = None;
+    if records.is_empty() && archive.last() > 0 {
+        if restore::is_foreign(&archive, &members).await {
+            return Err(OpenError::OtherCouncil);
+        }
+        checkpoint = restore::checkpoint(&archive, &members).await;
+        // Even without a checkpoint, the member must not vote on a height that is decided.
+        position = position.max(Some(SignPosition::end_of(archive.last())));
+    }
+
+    let records = records.iter().map(|record| cbor::decode(&record.payload, FRAME_BYTES_MAX).ok());
+    let records: Option<Vec<_>> = records.chain(checkpoint.clone().map(Some)).collect();
     let restored = records.ok_or(RestoreError::Inconsistent(forgotten + 1)).and_then(|records| {
         Replica::restored(config(Signer::from_seed(*seed), position), forgotten, records)
     });
@@ -185,12 +203,15 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Network>(
         Err(error) => {
             tracing::error!(%error, "council log is unusable; following without a vote");
             reset_log(&log, written).await?;
+            if checkpoint.is_none() {
+                checkpoint = restore::checkpoint(&archive, &members).await;
+            }
             // Follow under a random key, which has signed nothing.
             let random_seed =
                 Zeroizing::new(Digest::of(&Zeroizing::new([&seed[..], &random()].concat())).0);
-            let follower =
-                Replica::restored(config(Signer::from_seed(*random_seed), None), written, []);
-            let Ok(replica) = follower else { unreachable!("an empty log always restores") };
+            let config = config(Signer::from_seed(*random_seed), None);
+            let follower = Replica::restored(config, written, checkpoint.clone());
+            let Ok(replica) = follower else { unreachable!("a new log always restores") };
             (replica, random_seed, Some(error.to_string()))
         }
     };
@@ -222,6 +243,7 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Network>(
     let (repairer, repair_requests) = Repairer::new(handle.clone(), members, jobs.clone());
     drop(RT::spawn(repairer.run(replica.height() - 1)));
 
+    let unwritten = checkpoint.iter().map(|record| cbor::encode(record).into()).collect();
     let event_loop = EventLoop::<RT, W> {
         node,
         signer: Signer::from_seed(*seed),
@@ -235,7 +257,7 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Network>(
         repair_requests,
         reconfiguring: Vec::new(),
         proposals: Vec::new(),
-        step_records: (written + 1, Vec::new(), None),
+        step_records: (written + 1, unwritten, None),
         durable: written,
         held: VecDeque::new(),
         decided: VecDeque::new(),

@@ -6,6 +6,7 @@
 //! * `peer_auth`: maps keys to nodes and authenticates frames.
 //! * `log_writer`, `last_signed`: persist records and the last-signed position.
 //! * `archive`, `archiver`: store all decisions.
+//! * `restore`: writes the archive of a backup, and resumes from an archive without a log.
 //! * `repair`: finds damaged decisions and fetches them from other members. `epochs` verifies
 //!   them, and `height_set` holds their heights.
 //! * `service`: serves client requests. `metrics` holds the counters.
@@ -25,10 +26,12 @@ mod log_writer;
 mod metrics;
 mod peer_auth;
 mod repair;
+mod restore;
 mod service;
 
 pub use event_loop::{CouncilParts, OpenError, open};
 pub use inbox::{CouncilInbox, CouncilQueue};
 pub use metrics::CouncilMetrics;
 pub use peer_auth::RandomSource;
+pub use restore::{ArchiveWriter, is_first_decision_of};
 pub use service::CouncilHandle;

@@ -216,9 +216,9 @@ pub struct NodeSection {
     pub drain_timeout_ms: u64,
 }
 
-/// With the rest of a shutdown, this fits the 30 s that Kubernetes gives a pod by default.
+/// As long as a hosted task or a proxied reply may take by default.
 const fn drain_timeout_default() -> u64 {
-    10_000
+    600_000
 }
 
 /// `[[member]]`

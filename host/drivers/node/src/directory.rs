@@ -148,7 +148,14 @@ impl NodeDirectory {
     }
 
     /// Returns the config of a new node, as the only member. Writes nothing.
-    pub fn draft(&self, name: Option<&str>) -> Result<NodeConfig, SetupError> {
+    ///
+    /// `choose_port` replaces a peer port of 0. Nothing listens there until the node has joined, so
+    /// the system could give one of its own ports to another socket meanwhile.
+    pub fn draft(
+        &self,
+        name: Option<&str>,
+        choose_port: impl FnOnce(IpAddr) -> io::Result<u16>,
+    ) -> Result<NodeConfig, SetupError> {
         let advertise = self.given("node", "advertise");
         let advertise = advertise.and_then(|text| Address::parse_or_port(text, PEER_PORT).ok());
         let port = advertise.as_ref().map_or(PEER_PORT, Address::port);
@@ -171,16 +178,18 @@ impl NodeDirectory {
                 file.display()
             ));
         }
+
         // A port that is in use must not cost an invitation.
         let listen = config.node.listen;
-        match TcpListener::bind(listen).and_then(|listener| listener.local_addr()) {
-            Ok(bound) => config.node.listen = bound,
-            Err(error) => {
-                return refuse(format!(
-                    "cannot listen on {listen}: {error}; pass another --listen"
-                ));
-            }
+        let port = if listen.port() == 0 { choose_port(listen.ip()) } else { Ok(listen.port()) };
+        let bound = port.and_then(|port| {
+            config.node.listen.set_port(port);
+            TcpListener::bind(config.node.listen).map(drop)
+        });
+        if let Err(error) = bound {
+            return refuse(format!("cannot listen on {listen}: {error}; pass another --listen"));
         }
+
         let address = advertised(&config);
         let is_detected = config.node.advertise.is_none() && listen.ip().is_unspecified();
         let name = name.map_or_else(|| default_name(&address, is_detected), str::to_owned);

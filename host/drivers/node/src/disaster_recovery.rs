@@ -9,6 +9,7 @@
 //! The file `formers` lists the previous generation's members that were left out, one `NODE PEER
 //! ADDRESS` per line. They may connect so that admission can reject them with a reason.
 
+mod decisions;
 pub mod recover;
 pub mod restore;
 mod staging;
@@ -76,6 +77,9 @@ pub struct NewGeneration {
     /// The cluster secret that the node would use, if the previous generation had retired it.
     #[serde(skip)]
     pub retired_secret: Option<SecretId>,
+    /// Whether the backup's decisions were left out, because the node's council has another genesis.
+    #[serde(skip)]
+    pub has_other_council: bool,
 }
 
 /// A group's state at the end of the previous generation.

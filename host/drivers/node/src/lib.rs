@@ -62,7 +62,7 @@ pub use quorate_wasm::{
     Class, CompilerCommand, ComponentInfo, Grant, Grants, PolicyHost, PolicyLimits, WitWorld, Work,
     WorkKind,
     builtin::{self, World, testing},
-    componentize, conformance,
+    componentize, conformance, declare_load_only, default_on_error,
     files::archive,
     run_compile_subprocess, source,
 };

@@ -476,7 +476,6 @@ fn kernel_config(
         supervisors: config.supervisors(),
         lease_ttl: LEASE_TTL_DEFAULT,
         spans_sites: Profile::from(config.raft.profile) == Profile::Wan,
-        raise_level_on_bootstrap: true,
         balance_leaders: true,
         task_limits: Some(config.task_limits()),
         archive: config.archive_limits(),

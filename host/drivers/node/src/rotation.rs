@@ -172,7 +172,7 @@ impl Follower<'_> {
         let is_server = |peer: &String| views.member_list().servers().any(|it| it.peer == *peer);
         let is_trusted = source.issuer.as_ref().is_none_or(is_server);
         drop(views);
-        // A server of an earlier release does not name its secret.
+        // Credentials that an earlier release stored do not name their secret.
         let is_unnamed = source.secrets.is_none() && rotation.is_some();
         if is_trusted && !is_behind && !is_unnamed {
             return Ok(());

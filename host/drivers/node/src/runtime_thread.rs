@@ -3,7 +3,8 @@
 //! A node's log, kernel and network share one, so a frame passes through Raft and back to a socket
 //! without waking any thread but the disk's. With several threads, each put on a small cluster cost
 //! forty wake-ups, which took longer than the work. Long computations run elsewhere: plugins, the
-//! council's signature checks, large batches, digests and snapshots, and the HTTP server.
+//! council's signature checks, large batches, digests and snapshots, transfers of blobs, and the HTTP
+//! server.
 
 use std::io;
 use std::thread::JoinHandle;

@@ -28,7 +28,7 @@ pub use backup::{BackupReport, inspect_backup, inspect_backup_stream};
 pub use check::{Check, Verification, verify};
 pub use import::{ImportError, Imported, import_blobs};
 pub use missing::MissingBlob;
-pub(crate) use missing::missing_blobs;
+pub(crate) use missing::missing_from_dir;
 
 /// A failure to inspect a data directory.
 #[derive(Debug, thiserror::Error)]

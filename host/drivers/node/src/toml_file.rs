@@ -92,7 +92,7 @@ pub(crate) fn parse_with<T: DeserializeOwned>(
     text: &str,
     overrides: &[Override],
 ) -> Result<T, TomlError> {
-    check_size(file, parse::strip_bom(text).len())?;
+    check_size(file, text.len())?;
     deserialize(file, text, overrides)
 }
 
@@ -106,7 +106,7 @@ fn deserialize<T: DeserializeOwned>(
     text: &str,
     overrides: &[Override],
 ) -> Result<T, TomlError> {
-    let source = Source { file, text: parse::strip_bom(text), overrides };
+    let source = Source { file, text, overrides };
     let mut table = source.table()?;
     // Each override gets an offset beyond the text, by which an error finds it again.
     for (offset, given) in (source.text.len() + 1..).zip(overrides) {

@@ -32,7 +32,7 @@ pub(crate) async fn store<RT: AsyncRuntime, D: Disk, W: Network>(
     let _hold = blobs.hold();
     let drafts = blocking::<RT, _>(move || ledger.draft_packs(memory_max)).await?;
     let store = async |draft: PackDraft| {
-        let digest = blobs.put_for_agent(draft.content.clone()).await?;
+        let digest = blobs.put_pack(draft.content.clone()).await?;
         Ok::<_, RequestError>(draft.into_command(digest))
     };
     let mut commands = Vec::new();
@@ -88,12 +88,12 @@ async fn load_pack<RT: AsyncRuntime, D: Disk, W: Network>(
     wanted: WantedPack,
 ) -> Result<ArchiveRead, LoadError> {
     let WantedPack { digest, first, last, .. } = wanted;
-    // The whole digest would let a client of another namespace download the pack.
+    // The whole digest would let a restricted worker node fetch the pack.
     let pack = digest.short();
     // The task exists, so this must not be `NotFound`, and a retry would not help.
     let unreadable = |cause: &dyn std::fmt::Display| {
         RequestError::Conflict(format!(
-            "task {first} has completed, but its record cannot be read from pack {pack}, which \
+            "task {first} has ended, but its record cannot be read from pack {pack}, which \
              has tasks up to {last}: {cause}; run `quorate doctor`"
         ))
     };

@@ -6,6 +6,7 @@
 //! * `handover` makes the new voters copy every blob before the voters change.
 //! * `keeper` fetches the referenced blobs that this server lacks, and replaces corrupt copies.
 //! * `pull` reads one blob from the peers, and `copy` many. `server` answers the peers.
+//! * `parts` streams a local copy to a client.
 //! * `attachments` finds the references that are inside other blobs.
 //! * `gc` deletes unreferenced blobs. `old_versions` finds those of sessions, which go sooner.
 //! * `sweep` does so at once for a compaction, and respects `pending` uploads and `holds`.
@@ -21,6 +22,7 @@ mod holds;
 mod keeper;
 mod marks;
 mod old_versions;
+mod parts;
 mod peers;
 mod pending;
 mod pull;
@@ -37,6 +39,7 @@ use openraft_rt::{AsyncRuntime, Instant, Oneshot, OneshotSender};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_ledger::AttachmentIndex;
 use quorate_storage::{BlobError, Blobs, VerifiedBlob};
+use quorate_types::doctor::DiskSpace;
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::{Digest, Disk, Faults, Lane, Network, NodeId, RequestError, ShardLayout, cbor};
 
@@ -49,7 +52,7 @@ use self::gc::Candidates;
 use self::handover::{Rounds, SyncRuns};
 pub(crate) use self::holds::Hold;
 use self::holds::Holds;
-pub(crate) use self::keeper::keep;
+pub(crate) use self::keeper::{folder_range, keep};
 use self::marks::Marks;
 use self::old_versions::OldVersions;
 use self::peers::Peers;
@@ -67,6 +70,8 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest blob that travels in one frame. A larger one is pulled in chunks, so that it neither
 /// fills the lane nor delays the lane's other frames.
 const WHOLE_BYTES_MAX: u64 = 256 << 10;
+/// The digests in one log entry that records blobs, or forgets them (256 KiB).
+pub(crate) const RECORDED_MAX: usize = 8192;
 /// Limit on the suspect blobs between two steps of the keeper. Its periodic checks find the others.
 const SUSPECTS_MAX: usize = 1024;
 
@@ -94,6 +99,8 @@ struct ExchangeState<RT: AsyncRuntime, D: Disk> {
     groups: Option<Groups<RT, D>>,
     faults: Faults,
     peers: Peers,
+    /// The space that a majority of the voters had when the latest packs were due.
+    quorum_space: Option<DiskSpace>,
     pending: BTreeMap<u64, (NodeId, ResponseSender<RT>)>,
     last_id: u64,
     load: Load,
@@ -114,6 +121,8 @@ struct ExchangeState<RT: AsyncRuntime, D: Disk> {
     selections: BTreeMap<u64, BTreeSet<Digest>>,
     /// The blobs whose local copies a read has failed on, for the keeper to check.
     suspects: BTreeSet<Digest>,
+    /// The corrupt copies of peers that have been logged, up to [`SUSPECTS_MAX`].
+    mismatches: BTreeSet<(NodeId, Digest)>,
     /// The blobs whose files are corrupt. A file stays until a valid copy replaces it.
     corrupt: BTreeSet<Digest>,
 }
@@ -157,6 +166,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             groups: None,
             faults: Faults::none(),
             peers: Peers::new(servers),
+            quorum_space: None,
             pending: BTreeMap::new(),
             last_id: 0,
             load: Load::default(),
@@ -173,6 +183,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             holds: Holds::default(),
             selections: BTreeMap::new(),
             suspects: BTreeSet::new(),
+            mismatches: BTreeSet::new(),
             corrupt: BTreeSet::new(),
         };
         let wake = Queue::new(1);
@@ -181,7 +192,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         let state = Mutex::new(state);
         Self(Arc::new(ExchangeShared {
             node,
-            store,
+            store: store.hashing_on::<RT>(),
             network,
             wake,
             step_requests,
@@ -221,6 +232,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         self.lock().peers.set_voters(voters);
     }
 
+    pub(crate) fn set_quorum_space(&self, space: Option<DiskSpace>) {
+        self.lock().quorum_space = space;
+    }
+
     /// Marks a peer as reachable.
     pub fn peer_up(&self, peer: NodeId) {
         if self.lock().peers.connect(peer) {
@@ -239,6 +254,19 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
 
         // A dropped sender ends its request.
         drop(lost);
+    }
+
+    pub(crate) fn node(&self) -> NodeId {
+        self.0.node
+    }
+
+    /// Whether an upload of the blob may still await its reference. Only a copy comes with a mark.
+    pub(crate) async fn may_be_pending(&self, digest: Digest) -> Result<bool, RequestError> {
+        self.unmark_used();
+        if self.has(digest).await {
+            return Ok(self.is_marked(&digest));
+        }
+        Ok(!self.acknowledged([digest].into()).await?.is_empty())
     }
 
     /// Whether the blob is stored on this node.
@@ -342,7 +370,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     }
 
     /// Whether a record in this node's state refers to the digest.
-    fn is_referenced(&self, digest: &Digest) -> bool {
+    pub(crate) fn is_referenced(&self, digest: &Digest) -> bool {
         self.groups().is_some_and(|groups| groups.views().refers_to(digest))
             || self.attachments().is_in_container(digest)
     }

@@ -270,8 +270,9 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
     }
 }
 
-/// Looks for the original of a copied worker. The servers would find the copy too, but only after it
-/// had taken over the original's connections and registration.
+/// Looks for the original of a copied worker, in case no server has answered the worker's check-in.
+/// Admission would find the copy too, but only after it had taken over the original's connections
+/// and registration.
 async fn check_not_running(
     connector: &impl Connector,
     disk: &impl Disk,

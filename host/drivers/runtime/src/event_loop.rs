@@ -279,13 +279,15 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             }
             Effect::Prepare(ticket, preparation) => self.prepare(ticket, preparation),
             Effect::StorePacks(ticket, ledger, source, memory_max) => {
+                let level = self.kernel.view().system().feature_level();
                 let blobs = self.parts.blobs.clone();
+                blobs.set_quorum_space(self.kernel.quorum_space());
                 let inputs = self.parts.mailbox.inputs.clone();
                 drop(RT::spawn(async move {
                     let result = match source {
                         PackSource::Tasks => archive::store(&blobs, ledger, memory_max).await,
                         PackSource::Sessions => {
-                            session_packs::store(&blobs, ledger, memory_max).await
+                            session_packs::store(&blobs, ledger, memory_max, level).await
                         }
                         PackSource::SparsePacks => {
                             session_packs::rewrite_sparse(&blobs, ledger).await

@@ -17,7 +17,6 @@ use quorate_gossip::Gossip;
 pub use quorate_gossip::GossipConfig;
 use quorate_types::gossip::{GossipEntry, GossipPage, GossipWrite};
 use quorate_types::idempotency::Idempotency;
-use quorate_types::limits::{FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS};
 use quorate_types::metrics::Page;
 use quorate_types::service::{GossipKeys, GossipResults, Source};
 use quorate_types::{Disk, Faults, GroupId, Lane, Network, NodeId, RequestError, Time};
@@ -49,7 +48,7 @@ impl std::fmt::Debug for GossipPort {
 }
 
 impl GossipPort {
-    /// Returns the keys if the cluster supports them.
+    /// Returns the keys, as far as this node may use them.
     pub(crate) fn keys<RT: AsyncRuntime, D: Disk>(
         &self,
         groups: &Groups<RT, D>,
@@ -57,19 +56,6 @@ impl GossipPort {
         let Some(keys) = self.keys.get().filter(|_keys| !self.inbox.is_closed()) else {
             return Err(RequestError::Unavailable("this node is starting or stopping".to_owned()));
         };
-        let is_supported = || {
-            let level = groups.view(GroupId::SYSTEM).feature_level();
-            // A worker that has reached no server does not know the level. Every binary that
-            // supports workers also understands the frames of gossip keys.
-            level >= FEATURE_LEVEL_SWARMS || groups.is_worker() && level < FEATURE_LEVEL_WORKERS
-        };
-        if !self.inbox.is_enabled(is_supported) {
-            return Err(RequestError::Conflict(
-                "gossip keys require a higher feature level; upgrade all nodes, then run: quorate \
-                 cluster feature-level raise"
-                    .to_owned(),
-            ));
-        }
         let (node, keys) = (keys.0.node, Arc::clone(keys) as Arc<dyn GossipKeys>);
         if !groups.is_worker() {
             return Ok(keys);
@@ -210,16 +196,8 @@ pub fn start<RT: AsyncRuntime, D: Disk, W: Network>(
     let port = &parts.mailbox.gossip;
     let is_first = port.keys.set(Arc::new(Keys(Arc::clone(&replica)))).is_ok();
     assert!(is_first, "the gossip keys are started only once");
-    let (inbox, handle) = (port.inbox.clone(), handle.clone());
-    async move {
-        let is_supported = move || handle.views().system().feature_level() >= FEATURE_LEVEL_SWARMS;
-        while !inbox.is_closed() && !inbox.is_enabled(&is_supported) {
-            RT::timeout(SLEEP_MAX, inbox.enabled()).await.ok();
-        }
-        // The handle keeps the data directory locked.
-        drop(is_supported);
-        run::<RT>(&replica, &inbox).await;
-    }
+    let inbox = port.inbox.clone();
+    async move { run::<RT>(&replica, &inbox).await }
 }
 
 async fn run<RT: AsyncRuntime>(replica: &Replica, inbox: &GossipInbox) {

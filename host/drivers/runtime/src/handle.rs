@@ -1,7 +1,9 @@
 //! The handle of a running node. It implements `NodeService` by sending inputs to the kernel's
 //! mailbox and matching the kernel's responses to the waiting callers.
 
+mod attachment_records;
 mod backup;
+mod blob_access;
 mod call_stream;
 pub(crate) mod compaction;
 mod health;
@@ -24,23 +26,25 @@ use quorate_ledger::Views;
 use quorate_types::access::TokenInfo;
 use quorate_types::compaction::Compaction;
 use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
-use quorate_types::feature_level::FEATURE_LEVEL_STREAMS;
 use quorate_types::health::ClusterEvent;
 use quorate_types::kv::{self, Changes, KvWatch};
-use quorate_types::limits::FEATURE_LEVEL_TRACING;
 use quorate_types::metrics::Page;
 use quorate_types::restriction::Restrictions;
 use quorate_types::rotation::{Rotation, SecretId};
-use quorate_types::service::{self, GossipKeys, Keyring, NodePhase, ReplyFuture, Source, Topic};
-use quorate_types::span::{ActiveSpan, Tracer};
+use quorate_types::service::{
+    self, BlobAccess, GossipKeys, Keyring, LocalBlob, NodePhase, ReplyFuture, ReplyMemory, Source,
+    Topic,
+};
+use quorate_types::span::Tracer;
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
-    Digest, Disk, Event, EventRevision, GroupId, Network, NodeId, NodeService, Reply, Request,
-    RequestError, Requirements, ShardLayout, TaskId, Time,
+    Digest, Disk, Event, EventRevision, GroupId, Network, NodeId, NodeService, Payload, Reply,
+    Request, RequestError, Requirements, ShardLayout, TaskId, Time,
 };
 
 use crate::groups::Groups;
 use crate::parts::{Parts, WallClock};
+use crate::session_packs;
 use crate::telemetry::{Telemetry, spans};
 use crate::tunnel::Client;
 use backup::Backup;
@@ -113,11 +117,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
     /// Starts recording trace spans.
     pub fn set_tracer(&self, tracer: Arc<dyn Tracer>) {
         self.telemetry.set_tracer(tracer);
-    }
-
-    /// Whether every member accepts a parent span in a call or message.
-    fn peers_trace(&self) -> bool {
-        self.parts.groups.view(GroupId::SYSTEM).feature_level() >= FEATURE_LEVEL_TRACING
     }
 
     /// Registers the driver's metrics, which `/metrics` reports after the kernel's.
@@ -215,7 +214,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
     fn request(&self, request: Request, deadline_ms: u64) -> ReplyFuture<Response> {
         let send = |request| self.submit(request, deadline_ms);
         match self.telemetry.tracer() {
-            Some(tracer) => spans::request(tracer, request, || self.peers_trace(), send),
+            Some(tracer) => spans::request(tracer, request, send),
             None => send(request),
         }
     }
@@ -236,10 +235,16 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         }
     }
 
-    fn call(&self, mut call: CallSpec) -> Box<dyn Source<CallItem>> {
-        let span = self.telemetry.tracer().and_then(|tracer| spans::start_call(tracer, &call));
-        call.parent = span.as_ref().map(ActiveSpan::id).filter(|_id| self.peers_trace());
-        Box::new(CallStream::start(self.submitter(), call, span))
+    fn call(&self, call: CallSpec) -> Box<dyn Source<CallItem>> {
+        Box::new(CallStream::start(self.submitter(), call, None, self.telemetry.tracer()))
+    }
+
+    fn call_within(
+        &self,
+        call: CallSpec,
+        memory: Box<dyn ReplyMemory>,
+    ) -> Box<dyn Source<CallItem>> {
+        Box::new(CallStream::start(self.submitter(), call, Some(memory), self.telemetry.tracer()))
     }
 
     fn subscribe(&self, topic: Topic, deadline_ms: u64) -> Box<dyn Source<PageItem>> {
@@ -248,12 +253,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
 
     fn streams_bodies(&self, wanted: &Requirements) -> bool {
         let system = self.parts.groups.view(GroupId::SYSTEM);
-        let hosts_stream = system.feature_level() >= FEATURE_LEVEL_STREAMS;
         let agents = system.agents_for(wanted);
         let mut takers = agents.filter(|agent| system.profile_of(agent).passthrough).peekable();
         takers.peek().is_some()
-            && takers
-                .all(|agent| agent.profile.streamed_bodies || agent.spec.hosted && hosts_stream)
+            && takers.all(|agent| agent.profile.streamed_bodies || agent.spec.hosted)
     }
 
     fn put_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>> {
@@ -295,6 +298,29 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         Box::pin(async move { blobs.get(digest).await })
     }
 
+    fn open_local_blob(&self, digest: Digest) -> ReplyFuture<Option<LocalBlob>> {
+        let blobs = self.parts.blobs.clone();
+        Box::pin(async move { blobs.open_local(digest).await })
+    }
+
+    fn access_blobs(
+        &self,
+        namespaces: &BTreeSet<String>,
+        access: BlobAccess,
+        deadline_ms: u64,
+    ) -> ReplyFuture<Result<(), RequestError>> {
+        self.start_access(namespaces, access, deadline_ms)
+    }
+
+    fn screen_values(
+        &self,
+        namespaces: &BTreeSet<String>,
+        values: Vec<Payload>,
+        deadline_ms: u64,
+    ) -> ReplyFuture<Result<(), RequestError>> {
+        self.start_screening(namespaces, values, deadline_ms)
+    }
+
     fn events(&self, after: Option<EventRevision>) -> Box<dyn Source<Result<Event, RequestError>>> {
         match self.remote() {
             Some(remote) => remote.events(after, None),
@@ -312,6 +338,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
             }
             None => Box::new(self.parts.mailbox.events.watch_tasks(tasks).0),
         }
+    }
+
+    fn turn_with_lost_pack(
+        &self,
+        tasks: &BTreeSet<TaskId>,
+    ) -> ReplyFuture<Option<(TaskId, RequestError)>> {
+        Box::pin(session_packs::turn_with_lost_pack(self.parts.blobs.clone(), self.views(), tasks))
     }
 
     fn unfinished_tasks(
@@ -423,7 +456,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
     fn compact(&self) -> ReplyFuture<Result<Compaction, RequestError>> {
         let handle = self.clone();
         Box::pin(async move {
-            compaction::check_level(&handle).await?;
             match handle.remote() {
                 Some(remote) => remote.compact().await,
                 None => compaction::coordinate(handle).await,

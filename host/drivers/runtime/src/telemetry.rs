@@ -106,6 +106,9 @@ fn write_tasks(page: &mut Page, shards: &[&Ledger]) {
 fn write_archive(page: &mut Page, views: &Views) {
     let archived: u64 = views.shards().map(|shard| shard.archived_tasks()).sum();
     page.gauge("quorate_tasks_archived", "Completed tasks whose records are on disk.", archived);
+    let kept: u64 = views.shards().map(|shard| shard.archived_dead_letters()).sum();
+    let help = "Dead letters whose records are on disk, with the tasks that their retry needs.";
+    page.gauge("quorate_dead_letters_archived", help, kept);
     let help = "Finished tasks that a limit has removed before the end of their retention.";
     page.counter("quorate_tasks_evicted_total", help, views.evictions().map_or(0, |it| it.tasks));
 
@@ -115,6 +118,9 @@ fn write_archive(page: &mut Page, views: &Views) {
     let disk: u64 = views.shards().map(|shard| shard.session_disk_bytes()).sum();
     let help = "The state and the events of sessions that are in packs, compressed.";
     page.gauge("quorate_session_disk_bytes", help, disk);
+    let events: u64 = views.shards().map(|shard| shard.transcript_bytes()).sum();
+    let help = "The events that sessions keep, in memory and in packs, before compression.";
+    page.gauge("quorate_session_event_bytes", help, events);
 }
 
 /// Labels only the quotas with the most tasks, and never a fairness key.

@@ -6,7 +6,7 @@
 //! knows its position, and continues there when the worker follows another server.
 //!
 //! Frames are on the `Blob` lane, where bulk data delays nothing urgent: a magic prefix, then CBOR.
-//! Only workers open streams, so no frame is sent below their feature level.
+//! Only workers open streams.
 
 mod client;
 mod message;

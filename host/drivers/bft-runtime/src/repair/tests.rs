@@ -1,5 +1,7 @@
 //! Four members with in-memory disks, in simulated time.
 
+mod restore;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -42,7 +42,7 @@ pub struct AgentSection {
     /// The [host interfaces](docs/guides/writing-agents.md#host-interfaces) that the component may
     /// import: `log`, `clock`, `random`, `blobs`, `keys`, `calls`, `output`, `http`, `swarms`,
     /// `registry`, `gossip`, `tasks`, `locks`, `membership`, `messages`, `council`, `journal`,
-    /// `files`, `api`. Default: all.
+    /// `files`, `api`. Default: all, but calls to `council` fail unless it is named.
     #[serde(default)]
     pub grants: Option<Vec<String>>,
     /// The hosts to which the agent may send HTTP requests, written as in a URL, with the port if

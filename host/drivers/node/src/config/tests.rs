@@ -74,7 +74,8 @@ fn voter_count_is_checked_only_at_bootstrap() {
 }
 
 #[test]
-fn join_and_its_alias_are_read() {
+fn join_is_read_under_both_of_its_stored_names() {
+    // `quorate dev` has written config files with either key.
     for key in ["join", "joins"] {
         let message = refused(&GOOD.replace("[node]", &format!("[node]\n{key} = true")));
         assert!(message.contains("needs at least one other [[member]]"), "{message}");

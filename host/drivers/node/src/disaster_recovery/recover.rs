@@ -18,6 +18,7 @@ use quorate_types::service::BorrowedFuture;
 use quorate_types::{Digest, Faults, Generation, GroupId, Index, NodeId};
 use serde::Serialize;
 
+use super::decisions::keep_decisions;
 use super::staging::Staging;
 use super::{
     BoxError, CreateDirError, FORMER_MEMBERS_FILE, GroupState, LogPosition, NewGeneration,
@@ -27,7 +28,7 @@ use super::{
 use crate::config::NodeConfig;
 use crate::disk::{FileDisk, FileDiskError, sync_folder, sync_name};
 use crate::location::sibling;
-use crate::storage::{MissingBlob, missing_blobs};
+use crate::storage::{MissingBlob, missing_from_dir};
 
 /// The I/O threads of a dropped disk release its lock within milliseconds.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -144,6 +145,7 @@ pub fn recover(config: &NodeConfig) -> BorrowedFuture<'_, Result<NewGeneration, 
         if !staging.shares_blobs() {
             link_blobs(&dir.join("blobs"), &building.join("blobs")).map_err(written)?;
         }
+        keep_decisions(dir, &building).map_err(written)?;
         staging.check_space().map_err(|error| CreateDirError::at(dir)(error.into()))?;
         staging.commit().map_err(written)?;
 
@@ -158,6 +160,7 @@ pub fn recover(config: &NodeConfig) -> BorrowedFuture<'_, Result<NewGeneration, 
             old_dir,
             missing_blobs: survivor.missing_blobs,
             retired_secret,
+            has_other_council: false,
         })
     })
 }
@@ -218,9 +221,11 @@ async fn find(config: &NodeConfig) -> Result<Replayed, RecoverError> {
 /// Reads every referenced blob, because the last valid copy of a corrupt one may be in a directory
 /// that the operator is about to delete.
 async fn find_missing_blobs(disk: &FileDisk, states: &[GroupState]) -> Vec<MissingBlob> {
-    let ledgers = || states.iter().map(|state| &state.ledger);
-    let references = ledgers().flat_map(|ledger| ledger.blobs().chain(ledger.kv_blob_refs()));
-    let references: BTreeSet<Digest> = references.collect();
+    let ledgers: Vec<&Ledger> = states.iter().map(|state| &state.ledger).collect();
+    let mut references: BTreeSet<Digest> = BTreeSet::new();
+    for ledger in &ledgers {
+        references.extend(ledger.blobs().chain(ledger.kv_blob_refs()).chain(ledger.attachments()));
+    }
 
     let store = Blobs::open_read_only(disk.clone());
     let mut valid = BTreeSet::new();
@@ -229,7 +234,7 @@ async fn find_missing_blobs(disk: &FileDisk, states: &[GroupState]) -> Vec<Missi
             valid.insert(digest);
         }
     }
-    missing_blobs(ledgers(), &valid)
+    missing_from_dir(disk, &ledgers, &valid).await
 }
 
 /// Applies a group's entire log to its latest snapshot.
@@ -350,5 +355,6 @@ async fn finish(
         old_dir: old_dir.or(moved_before),
         missing_blobs,
         retired_secret: None,
+        has_other_council: false,
     }))
 }

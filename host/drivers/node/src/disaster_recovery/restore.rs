@@ -15,6 +15,7 @@ use quorate_storage::{BackupError, BackupItem, BackupReader, Blobs, DataDir, rej
 use quorate_types::service::BorrowedFuture;
 use quorate_types::{Digest, Generation, NodeId};
 
+use super::decisions::DecisionImport;
 use super::staging::{Staging, state_files};
 use super::{CreateDirError, GroupState, LogPosition, NewGeneration, Operation, Plan};
 use super::{create_dir, max_node_id, members_of, new_nonce, retired_secret, unfinished};
@@ -174,13 +175,22 @@ pub fn restore<'a>(
             Plan { config, generation, members, max_node_id: max_node_id(&states), reason, former };
         let disk = create_dir(&building, &plan, states).await?;
         let store = Blobs::open(disk.clone()).await.map_err(|error| written(error.into()))?;
-        // Blobs follow the groups, and are held in memory one at a time.
+        let mut decisions = DecisionImport::new(config);
+        // Blobs and decisions follow the groups, and are held in memory one at a time.
         while let Some(item) = next {
-            if let BackupItem::Blob(digest, content) = item {
-                store.put(digest, content).await.map_err(|error| written(error.into()))?;
+            match item {
+                BackupItem::Blob(digest, content) => {
+                    store.put(digest, content).await.map_err(|error| written(error.into()))?;
+                }
+                BackupItem::Decision(content) => {
+                    decisions.add(&disk, &content).await.map_err(|error| written(error.into()))?;
+                }
+                BackupItem::Group(..) | BackupItem::Absent(_) | BackupItem::End(_) => {}
             }
             next = reader.next_item()?;
         }
+        let has_other_council = decisions.is_of_other_council();
+        decisions.finish().await.map_err(|error| written(error.into()))?;
         drop((store, disk));
 
         let placed = staging.commit().and_then(|()| staging.install()).and_then(|()| staging.end());
@@ -197,6 +207,7 @@ pub fn restore<'a>(
             old_dir: None,
             missing_blobs: found.missing_blobs.clone(),
             retired_secret,
+            has_other_council,
         };
         Ok((restored, found))
     })

@@ -41,7 +41,7 @@ const STATE_FILES: [&str; 14] = [
     "snapshots",
     quorate_storage::BLOBS_DIR,
     "uploads",
-    "decisions",
+    super::decisions::DECISIONS_DIR,
     "repair",
     "life",
     "members",

@@ -3,6 +3,7 @@
 //! Silence cannot tell a new cluster from one that is down. So a node without a cluster answers on
 //! its peer port while it waits, and the first node creates the cluster only if every initial node
 //! and every address of the seeds agrees. A member never agrees, because it cannot read the request.
+//! If no initial nodes are named, each seed stands for one.
 //!
 //! A node durably agrees to one key only. A first node that has lost its directory has a new key,
 //! so it cannot create the cluster again, even if no other node had joined yet.
@@ -139,7 +140,8 @@ impl WaitingNode {
     /// Asks every address of the seeds to let this node create the cluster.
     ///
     /// # Errors
-    /// Returns the reason unless all agree, and the nodes with these names are among them.
+    /// Returns the reason unless all agree, and the initial nodes are among them. Those are the
+    /// nodes with these names, or without names one node for each seed.
     pub fn ask_to_create<'a>(
         &'a self,
         names: &'a [String],
@@ -148,10 +150,7 @@ impl WaitingNode {
             let agreed = tokio::time::timeout(ROUND_TIMEOUT, self.ask_all()).await;
             let agreed = agreed.unwrap_or_else(|_elapsed| Err("the seeds timed out".to_owned()))?;
 
-            match names.iter().find(|name| !agreed.contains(*name)) {
-                Some(name) => Err(format!("no seed leads to the initial node `{name}`")),
-                None => Ok(()),
-            }
+            check_initial_nodes(names, self.seeds.len(), &agreed)
         })
     }
 
@@ -207,9 +206,47 @@ impl WaitingNode {
     }
 }
 
+/// Checks that no initial node is missing among those that have agreed.
+fn check_initial_nodes(
+    names: &[String],
+    seeds: usize,
+    agreed: &BTreeSet<String>,
+) -> Result<(), String> {
+    if let Some(name) = names.iter().find(|name| !agreed.contains(*name)) {
+        return Err(format!("no seed leads to the initial node `{name}`"));
+    }
+
+    // One seed says nothing of the other nodes, and a name for several may omit those that are down.
+    let seeds_list_the_nodes = seeds > 1 && agreed.len() == seeds;
+    if names.is_empty() && !seeds_list_the_nodes {
+        let reason = "the seeds do not show whether other nodes have one; pass --initial-nodes with \
+                      the names of the new cluster's nodes";
+        return Err(reason.to_owned());
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn initial_nodes_are_named_or_have_a_seed_each() {
+        let may_create = |names: &str, seeds, agreed: &str| {
+            let names: Vec<_> = names.split_whitespace().map(str::to_owned).collect();
+            let agreed = agreed.split_whitespace().map(str::to_owned).collect();
+            check_initial_nodes(&names, seeds, &agreed).is_ok()
+        };
+
+        assert!(may_create("a", 1, "a"));
+        assert!(may_create("a b c", 1, "a b c d"));
+        assert!(!may_create("a b c", 1, "a b d"));
+
+        assert!(may_create("", 3, "a b c"));
+        assert!(!may_create("", 1, "a"));
+        assert!(!may_create("", 2, "a"));
+        assert!(!may_create("", 1, "a d"));
+    }
 
     #[test]
     fn node_agrees_to_one_key_that_proves_the_secret() {

@@ -3,6 +3,9 @@
 //! The exchange uses the join protocol, because a worker that was removed gets no other connection.
 //! The transport proves both keys, and the worker believes only a key that it knows as a server's,
 //! from its config, its member list or a join token.
+//!
+//! A starting worker also learns here whether it is a copy of one that runs. It must know that before
+//! it connects, because a member's new connection replaces the old one.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -35,6 +38,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 /// The time for a server to confirm that its member list is current.
 const BARRIER_TIMEOUT_MS: u64 = 2_000;
+/// The time for a connected worker to show that it runs. A worker that has moved from a dead machine
+/// waits this long, which must fit into the second that a restarting worker gives its check-in.
+const RUNNING_TIMEOUT_MS: u64 = 500;
 /// The time for one address, so that a silent server leaves time for the others.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The transport's limit on a request.
@@ -47,6 +53,9 @@ pub(crate) type IsFormer = Box<dyn Fn(NodeId) -> bool + Send + Sync>;
 pub(super) struct CheckIn {
     worker: NodeId,
     certificate: Option<CertificateRequest>,
+    /// Whether the sender has not connected yet, so that a connected worker is another process.
+    #[serde(default)]
+    is_starting: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -57,6 +66,8 @@ pub(super) enum Answer {
     Unknown,
     Refused(String),
     Later(String),
+    /// Another process runs as this worker, and is listed at this address.
+    Running(String),
 }
 
 /// A failed check-in.
@@ -75,6 +86,18 @@ pub enum CheckInError {
          machine again, add it as a new node with an empty directory: `quorate cluster invite`"
     )]
     ServerRemoved(NodeId),
+    /// Another process has this worker's key, and is connected to the cluster.
+    #[error(
+        "another process runs as worker node {node} at {address}, from this directory or a copy of \
+         it. To add a worker node, start it in an empty directory with `--join` and a token from \
+         `quorate cluster invite --role worker`; to move this one, stop the other process first"
+    )]
+    AlreadyRunning {
+        /// This node.
+        node: NodeId,
+        /// The worker's address in the member list.
+        address: String,
+    },
     /// No server gave an answer in time.
     #[error("no server has confirmed this worker: {0}")]
     NoAnswer(String),
@@ -97,6 +120,11 @@ pub(super) async fn current_members(
     service.send(op::member_details(), BARRIER_TIMEOUT_MS).await
 }
 
+/// Whether a member answers now. Its connection alone proves nothing, as it can outlive its machine.
+async fn is_running(service: &dyn NodeService, node: NodeId) -> bool {
+    service.send(op::examine(Some(node)), RUNNING_TIMEOUT_MS).await.is_ok()
+}
+
 impl CheckIn {
     /// Answers as a server. The transport has proved that `peer` sent the request from `host`.
     pub(super) async fn answer(
@@ -110,14 +138,18 @@ impl CheckIn {
             Err(error) => return Answer::Later(error.to_string()),
         };
         let listed = members.iter().find(|it| it.member.node == self.worker);
-        match listed.filter(|it| it.member.peer == peer).map(|member| member.role) {
+        match listed.filter(|it| it.member.peer == peer).map(|it| (it.role, &it.member)) {
             None if listed.is_some() || is_former(self.worker) => Answer::Removed,
             None => Answer::Unknown,
-            Some(NodeRole::Server) => Answer::Refused(format!(
+            Some((NodeRole::Server, _member)) => Answer::Refused(format!(
                 "{} is a server in the cluster's member list, but its config has `role = \"worker\"`",
                 self.worker
             )),
-            Some(NodeRole::Worker) => {
+            Some((NodeRole::Worker, member)) => {
+                if self.is_starting && is_running(service, self.worker).await {
+                    return Answer::Running(member.address.clone());
+                }
+
                 let Some(request) = self.certificate else { return Answer::Member(None) };
                 if let Err(cause) = issuer.check_current(service.rotation().as_ref()) {
                     return Answer::Later(cause);
@@ -165,8 +197,8 @@ pub(super) fn addresses(config: &NodeConfig, servers: &Servers) -> Vec<Address> 
     addresses
 }
 
-/// Asks the servers in the config until one answers or `timeout` has passed. Writes
-/// `api.credentials_file`, if that is set.
+/// Checks in a worker that has not connected yet. Asks the servers in the config until one answers or
+/// `timeout` has passed. Writes `api.credentials_file`, if that is set.
 pub fn check_in(
     config: &NodeConfig,
     timeout: Duration,
@@ -196,7 +228,7 @@ async fn ask_until(
     let mut problem = "timed out".to_owned();
     let rounds = async {
         loop {
-            match ask_all(config, &servers).await {
+            match ask_each(config, &servers, true).await {
                 Err(CheckInError::NoAnswer(cause)) => problem = cause,
                 done => return done,
             }
@@ -265,15 +297,24 @@ pub fn until_removed<'a>(
     })
 }
 
-/// Asks each server and seed once, one at a time.
+/// Checks in a running worker.
 pub(crate) async fn ask_all(config: &NodeConfig, servers: &Servers) -> Result<(), CheckInError> {
+    ask_each(config, servers, false).await
+}
+
+/// Asks each server and seed once, one at a time.
+async fn ask_each(
+    config: &NodeConfig,
+    servers: &Servers,
+    is_starting: bool,
+) -> Result<(), CheckInError> {
     let (node_key, file) = (read_key(&config.node.key_file)?, &config.api.credentials_file);
     let tls_key = generate_key().map_err(StartError::Certificate)?;
     let certificate = file.as_ref().map(|_file| CertificateRequest {
         public_key: tls_key.public_key_pem(),
         names: certificate_names(config),
     });
-    let request = cbor::encode(&CheckIn { worker: config.id(), certificate });
+    let request = cbor::encode(&CheckIn { worker: config.id(), certificate, is_starting });
     if request.len() > REQUEST_BYTES_MAX {
         let reason = "api.allowed_hosts is too long for a worker's certificate; use `*.suffix`";
         return Err(StartError::Setup(reason.to_owned()).into());
@@ -295,6 +336,9 @@ pub(crate) async fn ask_all(config: &NodeConfig, servers: &Servers) -> Result<()
             }
             Ok((_, Answer::Removed | Answer::Unknown)) => {
                 return Err(CheckInError::Removed(config.id()));
+            }
+            Ok((_, Answer::Running(address))) => {
+                return Err(CheckInError::AlreadyRunning { node: config.id(), address });
             }
             Ok((_, Answer::Refused(reason))) => return Err(StartError::Setup(reason).into()),
             Ok((_, Answer::Later(cause))) | Err(cause) => {

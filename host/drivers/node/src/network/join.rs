@@ -355,7 +355,7 @@ mod tests {
         join(&credential, &[2; 32], "new", &own, timeout).await.map(|welcome| welcome.node)
     }
 
-    /// After `NoAnswer`, the node named by `--first` would create a second cluster.
+    /// `NoAnswer` would tell the operator to check that the cluster runs.
     #[tokio::test]
     async fn member_that_holds_the_request_counts_as_a_cluster() {
         let listen = "127.0.0.1:0".parse().unwrap();

@@ -1,6 +1,7 @@
 //! The host environment of agents: blobs, their own keys, calls to other agents and outbound HTTP.
 
 mod actions;
+mod blobs;
 mod cluster;
 mod journals;
 mod locks;
@@ -23,7 +24,7 @@ use quorate_types::kv::{
 use quorate_types::service::op::{self, unexpected_reply};
 use quorate_types::service::{Consistency, NodePhase, ReplyFuture};
 use quorate_types::view::{CallEvent, CallSpec};
-use quorate_types::{AgentId, Digest, Incarnation, NodeService, RequestError};
+use quorate_types::{AgentId, Digest, Incarnation, NodeService, Payload, RequestError};
 use quorate_wasm::agent::workflow::JournalEnv;
 use quorate_wasm::{AgentCall, AgentEnv, ClusterEnv};
 use tokio::sync::Notify;
@@ -116,6 +117,9 @@ impl SharedEnv {
         let service = self.service()?;
         if let Op::Put { key, value, .. } = &op {
             service.check_agents_key(&namespace, key, value.0.len())?;
+
+            let values = vec![Payload::Inline(value.0.clone())];
+            service.screen_values(&[namespace.clone()].into(), values, KV_TIMEOUT_MS).await?;
         }
 
         let result = self.apply(namespace, KvOperation::Op(op), writer).await.map_err(in_doubt)?;
@@ -249,13 +253,13 @@ impl AgentEnv for AgentEnvironment {
     }
 
     fn read_blob(&self, digest: Digest) -> ReplyFuture<Result<Bytes, RequestError>> {
-        let service = self.shared_env.service();
-        Box::pin(async move { service?.get_blob(digest).await })
+        let (service, namespace) = (self.shared_env.service(), self.namespace.clone());
+        Box::pin(async move { blobs::read(&*service?, namespace, digest).await })
     }
 
     fn write_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>> {
-        let service = self.shared_env.service();
-        Box::pin(async move { service?.put_agents_blob(content).await })
+        let (service, namespace) = (self.shared_env.service(), self.namespace.clone());
+        Box::pin(async move { blobs::write(&*service?, namespace, content).await })
     }
 
     fn get_key(&self, key: String) -> ReplyFuture<Result<Option<(Bytes, Revision)>, RequestError>> {

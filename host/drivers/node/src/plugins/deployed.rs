@@ -90,6 +90,10 @@ impl Deployed {
                         variables,
                         settings,
                     );
+                    let replica = match self.replica(agent) {
+                        Some(replaced) => replica.succeeding(&replaced),
+                        None => replica,
+                    };
                     self.replicas.lock().insert(agent, Arc::new(replica));
                 }
             }
@@ -143,7 +147,11 @@ impl Deployed {
         plugin: &str,
         (component, limit): (&[u8], Grants),
     ) -> Result<Arc<AgentComponent>, PreparationError> {
-        let grants = load.spec.grants.as_ref().map_or(Ok(Grants::ALL), parse_grants);
+        let grants = load
+            .spec
+            .grants
+            .as_ref()
+            .map_or_else(|| Ok(Grants::default_for(component)), parse_grants);
         let grants = grants.map_err(PreparationError::Misconfigured)?.and(limit);
         let (digest, mut admitted) = (Digest::of(component), self.admitted.lock());
         admitted.retain(|(_grants, other)| other.strong_count() > 0);

@@ -78,7 +78,7 @@ impl AgentServices {
 }
 
 pub(crate) struct HostedAgent {
-    env: AgentEnvironment,
+    pub(super) env: AgentEnvironment,
     settings: Arc<AgentSettings>,
     /// The configured grants. Each version's manifest narrows them.
     pub(crate) grants: Grants,
@@ -156,7 +156,8 @@ impl HostedAgent {
         let of_plugin = |plugin: &str| {
             let names = (&*section.namespace, &*section.name, &*section.name);
             let variables = Arc::new(Variables::from_settings(&section.env));
-            let env = services.env(names, plugin, &section.http, variables);
+            let mut env = services.env(names, plugin, &section.http, variables);
+            env.action_limits.may_use_council = names_council(section.grants.iter().flatten());
             let files =
                 AgentFiles::new(&services.files, &DeploymentSpec::default(), &BTreeMap::new());
             Self {
@@ -213,8 +214,7 @@ impl HostedAgent {
     ) -> Self {
         let names = (&*id.namespace, &*id.name, name);
         let mut env = services.env(names, plugin, &spec.http, Arc::clone(variables));
-        let is_council = |name: &String| name.trim().eq_ignore_ascii_case(Grant::Council.name());
-        env.action_limits.may_use_council = spec.grants.iter().flatten().any(is_council);
+        env.action_limits.may_use_council = names_council(spec.grants.iter().flatten());
         let settings = Arc::clone(settings);
         Self { versions, settings, ..Self::without_component(env, spec.slots, spec.fresh) }
     }
@@ -330,14 +330,12 @@ impl HostedAgent {
         listener(AgentUpdate::Started).ok();
         let turn = order.session.take().map(|session| Turn { session, state: order.state.take() });
         let result = instance.execute(work_of(order), turn, Some(listener), Some(position)).await;
+        // An exception or an exit status is no crash of the agent, but belongs in its log.
+        if let (Err(fault @ AgentFault::Failed(_)), false) = (&result, instance.is_running()) {
+            self.env.log.keep(Level::Error, &fault.to_string());
+        }
         if !self.fresh && instance.component().may_keep_idle() {
             self.idle().give_back(&of, instance);
-        }
-        // A program's trap or exit status is no crash of the agent, but belongs in its log.
-        if let Err(fault @ AgentFault::Failed(_)) = &result
-            && component.is_program()
-        {
-            self.env.log.keep(Level::Error, &fault.to_string());
         }
         result.map_err(|fault| self.noted(fault))
     }
@@ -403,6 +401,10 @@ impl HostedAgent {
     fn idle(&self) -> MutexGuard<'_, Idle> {
         self.idle.lock()
     }
+}
+
+fn names_council<'a>(mut grants: impl Iterator<Item = &'a String>) -> bool {
+    grants.any(|name| name.trim().eq_ignore_ascii_case(Grant::Council.name()))
 }
 
 /// An agent of the config file keeps no versions for its runs.

@@ -7,6 +7,9 @@ use quorate_kernel::{
     DeploymentLoad, LocalAgent, Preparation, PreparationError, PreparedComponent, WorkFailure,
     WorkOrder,
 };
+use quorate_types::Digest;
+use quorate_types::deployment::SourceVersion;
+use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
 use quorate_types::plugin::{AGENT_SLOT_PREFIX, PluginOrigin};
 use quorate_types::progress::{Listener, ReadPosition};
 use quorate_types::routing::AgentProfile;
@@ -22,7 +25,7 @@ use super::deployed::Deployed;
 use super::hosted_agent::{AgentServices, HostedAgent, check_name, evict_idle, fault_of, granted};
 use super::leadership::{Leadership, component_subscribes, subscribes};
 use super::trust::{Provenance, TrustPolicy, signed_name};
-use crate::config::NodeConfig;
+use crate::config::{AgentSection, NodeConfig};
 use crate::error::StartError;
 
 /// The part of the data directory with mounts and temporary files, which each start empties.
@@ -98,7 +101,7 @@ impl LocalAgents {
             swarms: section.swarms.clone(),
             release: section.release().map(|(_name, version)| version),
             deployment: None,
-            profile: AgentProfile::new(section.labels.clone(), None, section.passthrough),
+            profile: profile_of(section, hosted),
         });
         agents.collect()
     }
@@ -132,11 +135,20 @@ impl LocalAgents {
             let is_call = order.task.is_none();
             let is_source = component.is_source();
             let result = if is_source {
+                let agent = Arc::clone(&agent);
                 Box::pin(agent.work_from_source(component, order, (listener, position), evict))
                     .await
             } else {
                 agent.work(component, order, listener, position, evict).await
             };
+            if !is_call && let Ok(completion) = &result {
+                let screened = Box::pin(agent.env.screen_completion(completion)).await;
+                let refused = |error| {
+                    WorkFailure::retryable(format!("its output could not be kept: {error}"))
+                };
+                screened.map_err(refused)?;
+            }
+
             result.map_err(|fault| {
                 let mut failure = fault_of(&fault);
                 // A caller's error says by itself that the agent failed.
@@ -160,7 +172,8 @@ impl LocalAgents {
         Provenance { origin, manifest }: &Provenance,
     ) -> Result<(), PreparationError> {
         check_name(manifest.as_ref(), plugin).map_err(PreparationError::Denied)?;
-        let (Some(origin), Some(trust)) = (origin, &preparation.trust) else { return Ok(()) };
+        let Some(origin) = origin else { return Ok(()) };
+        let trust = &preparation.trust;
         let mut agents = self.configured.iter().filter(|agent| agent.plugin() == plugin);
         agents
             .try_for_each(|agent| agent.check_owner(origin, trust))
@@ -222,6 +235,10 @@ impl LocalAgents {
         component: &[u8],
     ) -> Result<PreparedComponent, PreparationError> {
         let (admitted, origin) = self.admit_deployment(load, preparation, component)?;
+        if let Some(version) = admitted.source_version().filter(|_it| !preparation.is_committed()) {
+            self.check_level(&version)?;
+        }
+
         let kept = self.admit_kept(load, preparation)?;
         let descriptor = admitted.descriptor().clone();
         let sources = [&admitted].into_iter().chain(&kept).filter_map(|it| it.source_version());
@@ -231,6 +248,21 @@ impl LocalAgents {
         Handle::current().block_on(keep)?;
         let (name, capabilities) = (descriptor.name, descriptor.capabilities);
         Ok(PreparedComponent { origin, name, capabilities, sources })
+    }
+
+    /// Refuses a worker from source that could never register at the cluster's feature level.
+    fn check_level(&self, version: &SourceVersion) -> Result<(), PreparationError> {
+        let service = self.services.shared_env.service();
+        let service = service.map_err(|error| PreparationError::Absent(error.to_string()))?;
+
+        let level = service.feature_level();
+        if version.failing.is_none() || level >= FEATURE_LEVEL_SAFE_RUNS {
+            return Ok(());
+        }
+        Err(PreparationError::NotReady(format!(
+            "this worker needs feature level {FEATURE_LEVEL_SAFE_RUNS}, and the cluster has {level}; \
+             upgrade every node, and run `quorate cluster feature-level raise`"
+        )))
     }
 
     /// Admits the earlier versions of a deployment from source, with its present settings.
@@ -294,4 +326,10 @@ impl LocalAgents {
             Some(_) | None => Ok((admitted, provenance.origin)),
         }
     }
+}
+
+fn profile_of(section: &AgentSection, hosted: &HostedAgent) -> AgentProfile {
+    let mut profile = AgentProfile::new(section.labels.clone(), None, section.passthrough);
+    profile.version = hosted.version(&Digest::default()).map(|own| own.digest().short());
+    profile
 }

@@ -26,13 +26,10 @@ use quorate_wasm::{
 
 use crate::plugins::agent_logs::AgentLogs;
 use crate::plugins::component_cache::ComponentCache;
-use crate::plugins::trust::TrustPolicy;
+use crate::plugins::trust::{TrustPolicy, accepted_origin};
 
 /// Policy names with counters. At this limit, the counters of unused policies are dropped.
 const COUNTED_MAX: usize = 64;
-
-/// The only interface whose balancers cannot decline agents.
-const FIRST_EXPORT: &str = "quorate:balancer/balancing@0.1.";
 
 /// The policies compiled on this node. Clones share them.
 #[derive(Clone)]
@@ -89,6 +86,10 @@ impl Policies {
             SmokeTestError::Configuration(reason) => PreparationError::Misconfigured(reason),
             SmokeTestError::ContractViolation(reason) => PreparationError::NotReady(reason),
         })?;
+
+        if preparation.is_committed() {
+            return Ok(accepted_origin(preparation, component));
+        }
         Ok(provenance.origin)
     }
 
@@ -101,8 +102,8 @@ impl Policies {
         slow: bool,
         in_use: &BTreeSet<Digest>,
     ) -> Result<Arc<PolicyComponent>, String> {
-        let exports = ComponentInfo::read(bytes).map(|info| info.exports).unwrap_or_default();
-        let can_decline = !exports.iter().any(|name| name.starts_with(FIRST_EXPORT));
+        let can_decline =
+            ComponentInfo::read(bytes).map_or(true, |it| quorate_wasm::can_decline(&it));
         self.compiling.lock().insert(digest, can_decline);
 
         let admitted = self.hosts.admit(bytes, slow).map_err(|error| error.to_string());

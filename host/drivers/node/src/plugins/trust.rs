@@ -15,12 +15,12 @@ use crate::state_file::StateFile;
 /// The state file with the digests of the built-in components of every binary that has run here.
 pub(crate) const BUILTINS_FILE: &str = "shipped";
 
+/// The build of the plugins is reproducible, so a release has the same digests on every machine.
+const RELEASED_BUILTINS: &str = include_str!("released_builtins.txt");
+
 const UNSIGNED: &str = "the component is not signed; run `quorate plugin sign FILE --version 1.0.0`, or set `unsigned = \
  true` under [plugins] (a newer release's built-in plugins need neither once every node runs that \
  release)";
-
-const TOO_EARLY: &str = "trusted publishers need feature level 4; upgrade all nodes, then run `quorate cluster \
- feature-level raise`";
 
 /// Verifies components against the node's config and the cluster's trusted publishers.
 #[derive(Clone)]
@@ -28,7 +28,8 @@ pub(crate) struct TrustPolicy {
     unsigned: bool,
     /// Built-in components, which need no signature.
     builtins: Arc<BTreeSet<Digest>>,
-    /// Built-in components of earlier binaries on this node, which may still be deployed in a slot.
+    /// Built-in components of the releases, and of earlier binaries on this node. They may still be
+    /// deployed in a slot.
     earlier: Arc<BTreeSet<Digest>>,
 }
 
@@ -43,7 +44,7 @@ pub(crate) struct Provenance {
 impl Provenance {
     /// Whether the log has accepted this plugin from this publisher.
     pub(crate) fn was_validated(&self, preparation: &Preparation) -> bool {
-        let newest = preparation.trust.iter().flat_map(|trust| &trust.newest);
+        let newest = preparation.trust.newest.iter();
         let mut pairs = newest.filter_map(|used| Some((used, self.manifest.as_ref()?)));
         pairs.any(|(used, own)| (used.publisher, &used.name) == (own.publisher, &own.name))
     }
@@ -53,28 +54,32 @@ impl Provenance {
         &self,
         preparation: &Preparation,
     ) -> Result<(), PreparationError> {
-        let (Some(manifest), Some(trust)) = (&self.manifest, &preparation.trust) else {
-            return Ok(());
-        };
-        trust.check_publisher(manifest).map_err(PreparationError::Denied)
+        let Some(manifest) = &self.manifest else { return Ok(()) };
+        preparation.trust.check_publisher(manifest).map_err(PreparationError::Denied)
     }
 }
 
 impl TrustPolicy {
     pub(crate) fn new(unsigned: bool) -> Self {
         let builtins = builtin::all().iter().map(|one| Digest::of(one.bytes)).collect();
-        Self { unsigned, builtins: Arc::new(builtins), earlier: Arc::default() }
+        Self {
+            unsigned,
+            builtins: Arc::new(builtins),
+            earlier: Arc::new(released_builtins().collect()),
+        }
     }
 
     /// Loads the earlier built-in digests from `state_file`, and adds this binary's to the file.
     pub(crate) fn with_state_file(self, state_file: &StateFile) -> Self {
-        let earlier = recorded_builtins(state_file);
-        if !self.builtins.is_subset(&earlier) {
-            let all: Vec<u8> = earlier.union(&self.builtins).flat_map(|digest| digest.0).collect();
+        let recorded = recorded_builtins(state_file);
+        if !self.builtins.is_subset(&recorded) {
+            let all: Vec<u8> = recorded.union(&self.builtins).flat_map(|digest| digest.0).collect();
             if let Err(error) = state_file.write(&all) {
                 tracing::warn!(%error, "cannot record the digests of the built-in plugins");
             }
         }
+
+        let earlier = recorded.union(&self.earlier).copied().collect();
         Self { earlier: Arc::new(earlier), ..self }
     }
 
@@ -104,11 +109,7 @@ impl TrustPolicy {
         let digest = &preparation.digest;
         let is_builtin = self.builtins.contains(digest)
             || preparation.is_committed() && self.earlier.contains(digest);
-        let Some(trust) = &preparation.trust else {
-            // Until publishers exist, components in use stay, and new ones need an exemption.
-            let accepted = self.unsigned || is_builtin || preparation.is_committed();
-            return if accepted { Ok(Provenance::default()) } else { denied(TOO_EARLY.to_owned()) };
-        };
+        let trust = &preparation.trust;
         let manifest = match quorate_signing::verify_plugin(component) {
             Ok(manifest) => manifest,
             Err(error) => return denied(error.to_string()),
@@ -147,22 +148,41 @@ impl TrustPolicy {
     }
 }
 
+/// A node that was restored, or that joined after an upgrade, has not run the release that stored
+/// a built-in plugin.
+fn released_builtins() -> impl Iterator<Item = Digest> {
+    let lines = RELEASED_BUILTINS.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    lines.map(|line| line.parse().unwrap_or_else(|_error| panic!("`{line}` is not a digest")))
+}
+
 fn recorded_builtins(state_file: &StateFile) -> BTreeSet<Digest> {
     let stored = state_file.read();
     let (digests, _torn) = stored.as_chunks::<32>();
     digests.iter().copied().map(Digest).collect()
 }
 
-/// Returns this binary's built-in plugins, and those of the earlier ones that ran in `data_dir`.
+/// Returns this binary's built-in plugins, and those of the releases and of the other binaries that
+/// ran in `data_dir`.
 pub fn builtin_plugins(data_dir: &Path) -> BuiltinPlugins {
     let mut plugins = BuiltinPlugins::default();
     plugins.earlier = recorded_builtins(&StateFile::of(data_dir, BUILTINS_FILE));
+    plugins.earlier.extend(released_builtins());
 
     for own in builtin::all() {
         plugins.earlier.remove(&Digest::of(own.bytes));
         plugins.components.insert(own.name.to_owned(), Payload::Inline(own.bytes.into()));
     }
     plugins
+}
+
+/// Returns a component's signer, if the log has ever accepted the plugin from that publisher.
+pub(crate) fn accepted_origin(preparation: &Preparation, component: &[u8]) -> Option<PluginOrigin> {
+    let origin = quorate_signing::verify_plugin(component).ok()??.origin();
+    let mut accepted = preparation.trust.newest.iter().chain(&preparation.trust.in_canary);
+
+    accepted
+        .any(|used| (used.publisher, &used.name) == (origin.publisher, &origin.name))
+        .then_some(origin)
 }
 
 /// Returns the name in a component's signature, whether or not its publisher is trusted.
@@ -196,7 +216,7 @@ mod tests {
                 slot: "balancer".to_owned(),
                 digest: earlier,
                 allow_slow: false,
-                trust: Some(Trust::default()),
+                trust: Trust::default(),
                 dry_run,
                 in_use: BTreeSet::new(),
                 deployment: None,

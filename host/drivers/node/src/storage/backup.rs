@@ -14,9 +14,11 @@ use quorate_storage::{BackupError, BackupGroup, BackupHeader, BackupItem, Backup
 use quorate_types::{Digest, Faults, ShardLayout};
 use serde::Serialize;
 
-use super::{Check, MissingBlob, missing_blobs};
+use super::missing::missing_blobs;
+use super::{Check, MissingBlob};
 
 const BLOBS: &str = "blobs";
+const DECISIONS: &str = "decisions";
 const NO_COPY: &str = "no reachable server had a valid copy";
 
 /// The content of a backup and the results of its checks.
@@ -40,10 +42,10 @@ pub struct BackupReport {
 }
 
 impl BackupReport {
-    /// Returns the first failed check that prevents a restore. Missing blobs do not: the rest is
-    /// worth having, and they can be added later.
+    /// Returns the first failed check that prevents a restore. Missing blobs or decisions do not:
+    /// the rest is worth having, and they can be added later.
     pub fn fatal_check(&self) -> Option<&Check> {
-        self.checks.iter().find(|check| !check.valid && check.what != BLOBS)
+        self.checks.iter().find(|check| !check.valid && ![BLOBS, DECISIONS].contains(&&*check.what))
     }
 }
 
@@ -67,6 +69,7 @@ fn inspect(source: &mut dyn Read, file: Option<&Path>) -> Result<BackupReport, B
     let mut named = BTreeSet::new();
     let mut packs = BTreeSet::new();
     let mut present = BTreeSet::new();
+    let mut decisions = 0;
     let mut digest = Digest::default();
     while let Some(item) = reader.next_item()? {
         match item {
@@ -76,6 +79,10 @@ fn inspect(source: &mut dyn Read, file: Option<&Path>) -> Result<BackupReport, B
                     wanted.extend(ledger.blobs());
                     packs.extend(ledger.packs());
                     named.extend(ledger.kv_blob_refs());
+                    // Otherwise the node has written each attachment that is mentioned, or its absence.
+                    if !head.blobs {
+                        wanted.extend(ledger.attachments());
+                    }
                 }
                 let found = read.map(|_ledger| {
                     format!(
@@ -91,8 +98,9 @@ fn inspect(source: &mut dyn Read, file: Option<&Path>) -> Result<BackupReport, B
                 wanted.remove(&blob);
                 named.remove(&blob);
             }
-            // The node could not rule out that this digest in a key is a blob.
+            // The state alone does not show that an attachment, or every digest in a key, is needed.
             BackupItem::Absent(blob) => _ = wanted.insert(blob),
+            BackupItem::Decision(_content) => decisions += 1,
             BackupItem::End(totals) => digest = totals.digest,
         }
     }
@@ -104,10 +112,11 @@ fn inspect(source: &mut dyn Read, file: Option<&Path>) -> Result<BackupReport, B
         lost => Err(format!("{lost} packs of completed tasks or sessions are missing: {NO_COPY}")),
     };
     checks.push(Check::of(BLOBS, found));
+    checks.extend(head.council_height.map(|last| check_decisions(last, decisions)));
 
     let is_whole = wanted.is_empty() && named.is_empty();
     let missing_blobs = match file {
-        Some(file) if !is_whole => find_referrers(file, layout, &present)?,
+        Some(file) if !is_whole => find_referrers(file, layout, &present, &wanted)?,
         Some(_) | None => Vec::new(),
     };
     let missing = wanted.into_iter().collect();
@@ -119,6 +128,7 @@ fn find_referrers(
     file: &Path,
     layout: ShardLayout,
     present: &BTreeSet<Digest>,
+    wanted: &BTreeSet<Digest>,
 ) -> Result<Vec<MissingBlob>, BackupError> {
     let (mut reader, _head) = BackupReader::open(BufReader::new(File::open(file)?))?;
     // The groups come first, and the first pass has reported any damage.
@@ -129,7 +139,7 @@ fn find_referrers(
     let ledgers = bodies.filter_map(|(group, body)| {
         Ledger::restore(Ledger::for_group(layout, group, &Faults::none()), &body).ok()
     });
-    Ok(missing_blobs(ledgers, present))
+    Ok(missing_blobs(ledgers, present, wanted))
 }
 
 /// Decodes a group's snapshot, and checks it against its own digest and the backup's.
@@ -161,6 +171,16 @@ fn complete(layout: ShardLayout, groups: &[BackupGroup]) -> Result<String, Strin
     }
     let shown: Vec<String> = found.iter().map(ToString::to_string).collect();
     Err(format!("expected {} groups, found: {}", due.len(), shown.join(", ")))
+}
+
+fn check_decisions(last: u64, count: u64) -> Check {
+    let found = match last.saturating_sub(count) {
+        0 => Ok(format!("all up to height {last}")),
+        lost => Err(format!(
+            "{lost} of the council's {last} heights are missing: the node could not read them"
+        )),
+    };
+    Check::of(DECISIONS, found)
 }
 
 /// Checks the blobs. `named` counts digests in key values that match no blob in the backup; those
@@ -195,10 +215,11 @@ mod tests {
             cluster: "harbour".to_owned(),
             generation: Generation::FIRST,
             shards: 1,
-            feature_level: 1,
+            feature_level: 28,
             node: NodeId(1),
             taken: Time(7),
             blobs: true,
+            council_height: None,
         };
         BackupReport {
             head,

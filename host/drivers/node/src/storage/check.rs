@@ -13,7 +13,7 @@ use quorate_types::service::BorrowedFuture;
 use quorate_types::{Digest, Faults, GroupId, Index, ShardLayout};
 use serde::Serialize;
 
-use super::{InspectError, MissingBlob, missing_blobs, read_error};
+use super::{InspectError, MissingBlob, missing_from_dir, read_error};
 use crate::disk::FileDisk;
 
 /// The result of one integrity check.
@@ -80,7 +80,7 @@ pub fn verify(root: &Path) -> BorrowedFuture<'_, Result<Verification, InspectErr
         let ledgers = check_groups(&log, layout, ledgers, &mut checks);
 
         let valid = check_blobs(&disk, &mut checks).await?;
-        let missing_blobs = missing_blobs(&ledgers, &valid);
+        let missing_blobs = missing_from_dir(&disk, &Vec::from_iter(&ledgers), &valid).await;
         checks.extend(check_references(&ledgers, &missing_blobs));
         Ok(Verification { checks, missing_blobs })
     })

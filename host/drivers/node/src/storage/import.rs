@@ -106,7 +106,8 @@ impl Import {
             if let BackupItem::Blob(digest, content) = item
                 && self.lacks(digest).await
             {
-                self.add(&VerifiedBlob::expecting(digest, content).await?).await?;
+                let blob = self.store.verify(digest, content).await?;
+                self.add(&blob).await?;
             }
         }
         Ok(())
@@ -121,7 +122,7 @@ impl Import {
                     continue;
                 }
 
-                match read_verified(&file, digest).await {
+                match read_verified(&self.store, &file, digest).await {
                     Some(blob) => self.add(&blob).await?,
                     None => self.imported.damaged.push(file),
                 }
@@ -153,9 +154,13 @@ fn digest_of(file: &Path) -> Option<Digest> {
     file.file_name()?.to_str()?.parse().ok()
 }
 
-async fn read_verified(file: &Path, digest: Digest) -> Option<VerifiedBlob> {
+async fn read_verified(
+    store: &Blobs<FileDisk>,
+    file: &Path,
+    digest: Digest,
+) -> Option<VerifiedBlob> {
     if fs::metadata(file).ok()?.len() > BLOB_BYTES_MAX {
         return None;
     }
-    VerifiedBlob::expecting(digest, Bytes::from(fs::read(file).ok()?)).await.ok()
+    store.verify(digest, Bytes::from(fs::read(file).ok()?)).await.ok()
 }

@@ -2,7 +2,7 @@
 
 use quorate_types::{Digest, Index, NodeId, cbor};
 
-use super::frame::{FRAME_VERSION, Frame, Precedents, Step, StepStatus, SyncReport};
+use super::frame::{Comparison, FRAME_VERSION, Frame, Precedents, Step, StepStatus, SyncReport};
 use crate::samples::{check, variants, wrap};
 
 #[test]
@@ -34,6 +34,11 @@ fn frames_match_frozen_samples() {
         "syncing" => Syncing { id, run: 4, left: 100 },
         "synced" => Synced { id, report },
         "list-marked" => ListMarked { id, after: Some(digest) },
+        "compare-marks" => CompareMarks { id, uploads: [(digest, vec![8, 9])].into() },
+        "compared" => Compared {
+            id,
+            comparison: Comparison { counted: vec![Index(60)], used: [7].into(), settled: precedents() },
+        },
         "compact" => Compact { id, run: 4, step: Step::Select },
         "compacting" => Compacting {
             id,

@@ -10,11 +10,11 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::future::join_all;
 use openraft_rt::AsyncRuntime;
-use quorate_storage::{BlobError, VerifiedBlob};
+use quorate_storage::BlobError;
 use quorate_types::{Digest, Disk, Network, NodeId, RequestError};
 
 use super::frame::Frame;
-use super::peers::{Protocol, has_majority};
+use super::peers::has_majority;
 use super::pull::Pulled;
 use super::{BlobExchange, REQUEST_TIMEOUT};
 
@@ -75,10 +75,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         let list = |server| async move {
             let blobs = if server == self.0.node {
                 self.0.store.list().await.ok()?.into_iter().collect()
-            } else if self.protocol_of(server).await? == Protocol::Current {
-                self.list_peer(server).await.ok()?
             } else {
-                return None;
+                self.list_peer(server).await.ok()?
             };
             Some((server, blobs))
         };
@@ -143,8 +141,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         peer: NodeId,
         digests: &[Digest],
     ) -> Result<Vec<Digest>, CopyError> {
-        let protocol = self.protocol_of(peer).await.ok_or(CopyError::Silent)?;
-        let copy = |some| self.copy_some(peer, protocol, some);
+        let copy = |some| self.copy_some(peer, some);
         let results = join_all(digests.chunks(FETCH_DIGESTS).map(copy)).await;
         let copied = results.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
 
@@ -195,15 +192,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     async fn copy_some(
         &self,
         peer: NodeId,
-        protocol: Protocol,
         mut digests: &[Digest],
     ) -> Result<Vec<Digest>, CopyError> {
         let mut copied = Vec::new();
         while !digests.is_empty() {
-            let (answered, found) = match protocol {
-                Protocol::Legacy => (1, vec![(digests[0], None)]),
-                Protocol::Current => self.fetch_many(peer, digests).await?,
-            };
+            let (answered, found) = self.fetch_many(peer, digests).await?;
             digests = &digests[answered..];
 
             // Every write runs to its end, so that a failure leaves no temporary file.
@@ -240,7 +233,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         content: Option<Bytes>,
     ) -> Result<Option<Digest>, CopyError> {
         let blob = match content {
-            Some(content) => VerifiedBlob::expecting(digest, content).await.ok(),
+            Some(content) => self.0.store.verify(digest, content).await.ok(),
             None => match self.pull(peer, digest, &mut BytesMut::new()).await {
                 Pulled::Whole(blob) => Some(blob),
                 Pulled::Absent { .. } => None,

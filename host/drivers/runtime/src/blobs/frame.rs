@@ -1,7 +1,4 @@
 //! The frames of the blob protocol. Each is the CBOR pair of [`FRAME_VERSION`] and a [`Frame`].
-//!
-//! A binary that supports less than feature level 26 knows only the frames up to `Refused`, and
-//! cannot decode the others. Below that level, a node therefore probes each peer with [`PROBE`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +11,7 @@ pub(crate) const FRAME_VERSION: u16 = 1;
 
 /// An offset past the end of every blob. The response carries the size and no data.
 pub(super) const SIZE_ONLY: u64 = u64::MAX;
-/// An offset that is answered with `Hello` by a binary that knows all frames.
+/// An offset that is answered with `Hello`. A starting node of release 0.1.0 probes its peers so.
 pub(super) const PROBE: u64 = u64::MAX - 1;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -75,6 +72,10 @@ pub(super) enum Frame {
     Marked { id: u64, uploads: BTreeMap<Digest, Vec<u64>> },
     /// The precedents that a majority has reported for an upload. There is no response.
     Settle { digest: Digest, upload: u64, precedents: Precedents },
+    /// Asks what the receiver knows of these marked uploads. It needs feature level 28.
+    CompareMarks { id: u64, uploads: BTreeMap<Digest, Vec<u64>> },
+    /// The response to that.
+    Compared { id: u64, comparison: Comparison },
     /// Asks the receiver to take a step of a compaction, unless it has begun to.
     Compact { id: u64, run: u64, step: Step },
     /// The status of that step.
@@ -98,6 +99,17 @@ impl Precedents {
         }
         self.uploads.extend(other.uploads);
     }
+}
+
+/// One server's knowledge of the uploads that another has marked.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Comparison {
+    /// The entry of each group up to which the server has counted references.
+    pub(super) counted: Vec<Index>,
+    /// The uploads that have had their references.
+    pub(super) used: BTreeSet<u64>,
+    /// The uploads that are settled, and positions after which any reference may count for them.
+    pub(super) settled: Precedents,
 }
 
 /// A node's steps in a compaction. All nodes finish one before any begins the next.

@@ -22,7 +22,7 @@ use quorate_types::quorum::majority;
 use quorate_types::{Disk, Network, NodeId, RequestError, Term};
 
 use super::frame::{Frame, SyncReport};
-use super::peers::{Protocol, has_majority};
+use super::peers::has_majority;
 use super::{BlobExchange, now};
 
 /// An attempt reports its progress after this long. The next attempt continues its round.
@@ -316,23 +316,16 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         });
         let due: Vec<_> = due.collect();
 
-        let polls = due.iter().map(|&(node, run)| self.poll(node, run, needs));
+        let polls = due.iter().map(|&(node, run)| self.poll(node, run));
         let answers = join_all(polls).await;
         for ((node, _run), answer) in due.into_iter().zip(answers) {
             round.progress.extend(answer.map(|progress| (node, progress)));
         }
     }
 
-    async fn poll(&self, node: NodeId, run: Option<u64>, needs: &Needs) -> Option<Progress> {
+    async fn poll(&self, node: NodeId, run: Option<u64>) -> Option<Progress> {
         if node == self.0.node {
             return Some(self.own_progress(run));
-        }
-        // An earlier release cannot sync. That blocks only the removal of a server whose blobs could
-        // still be saved, because a former voter keeps its copies.
-        if self.protocol_of(node).await? == Protocol::Legacy {
-            let error = needs.leaving.map(|_node| "it runs an earlier release".to_owned());
-            let report = SyncReport { sources: needs.old.clone(), unavailable: 0, error };
-            return Some(Progress::Finished(report));
         }
 
         match self.request(node, POLL_TIMEOUT, |id| Frame::Sync { id, run }).await {

@@ -3,8 +3,10 @@
 //! Each step checks the references that the log has added, and fetches the blobs that no upload has
 //! brought. A *scan* checks all references in the same way: at the start, after a server has
 //! connected, and periodically. That is also how a cluster heals after an upgrade. `scrub` finds
-//! corrupt copies. The keeper also runs the syncs of a [`handover`](super::handover).
+//! corrupt copies, and `records` tells the log which digests in values are blobs. The keeper also runs
+//! the syncs of a [`handover`](super::handover).
 
+mod records;
 mod scrub;
 
 use std::collections::BTreeSet;
@@ -17,13 +19,13 @@ use quorate_kernel::io::Input;
 use quorate_ledger::{AttachmentIndex, Views};
 use quorate_storage::BlobError;
 use quorate_types::doctor::BlobFacts;
-use quorate_types::feature_level::FEATURE_LEVEL_BLOBS;
 use quorate_types::{Digest, Disk, Network, NodeId};
 
+use self::records::Unrecorded;
 use self::scrub::Scrub;
 use super::copy::{BATCH_DIGESTS, CopyError};
 use super::frame::SyncReport;
-use super::peers::{Protocol, has_majority};
+use super::peers::has_majority;
 use super::{BlobExchange, now, to_u64};
 use crate::groups::Groups;
 use crate::parts::Parts;
@@ -33,8 +35,6 @@ const STEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The bounds of the pause between two scans, and between two retries of the missing blobs.
 const SCAN_PAUSES: RangeInclusive<Duration> = Duration::from_secs(20)..=Duration::from_secs(3600);
 const RETRY_PAUSES: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(30);
-/// The digests in one log entry that records blobs (256 KiB). The next step records more.
-const RECORDED_MAX: usize = 8192;
 /// The unreadable packs that are reported, so that the report fits a frame.
 const REPORTED_PACKS_MAX: usize = 100;
 const EXAMPLES_MAX: usize = 10;
@@ -52,8 +52,6 @@ struct Fetch {
     answered: BTreeSet<NodeId>,
     /// The failure of this server's store that ended the fetch.
     error: Option<BlobError>,
-    /// The digests in values that no peer had, although some server has not answered.
-    undecided: usize,
 }
 
 struct Keeper<RT: AsyncRuntime, D: Disk, W: Network> {
@@ -74,8 +72,7 @@ struct Keeper<RT: AsyncRuntime, D: Disk, W: Network> {
     has_doubtful_blobs: bool,
     /// The referenced blobs that an upload was still bringing in the last step.
     arriving: BTreeSet<Digest>,
-    /// The stored blobs that values mention, until the log records them.
-    unrecorded: BTreeSet<Digest>,
+    unrecorded: Unrecorded,
     /// The peers' changes that the last scan knew.
     peer_changes: u64,
     /// The time of the next periodic scan, and the earliest time of one that a change causes.
@@ -112,7 +109,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
             self.follow_log().await;
         }
 
-        self.record_found().await;
+        self.unrecorded.record(&self.blobs, &self.groups, &self.inputs).await;
         self.report(0);
         self.report_packs();
         self.scrub.step(&self.blobs).await;
@@ -123,8 +120,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
     }
 
     fn is_scan_due(&self) -> bool {
-        let has_news = self.blobs.lock().peers.changes() != self.peer_changes
-            || records_blobs(&self.groups.views()) != records_blobs(&self.seen);
+        let has_news = self.blobs.lock().peers.changes() != self.peer_changes;
         now::<RT>() >= if has_news { self.scan_from } else { self.scan_at }
     }
 
@@ -136,9 +132,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
         self.arriving.clear();
 
         // This can wait for a silent peer, which must not put the next scan off.
-        let attachments = self.possible_attachments().await;
+        let index = Arc::clone(&self.seen_attachments);
+        let is_listed = index.mentions().nth(MENTIONS_MAX).is_some();
+        let attachments =
+            if is_listed { self.listed_attachments().await } else { index.mentions().collect() };
         let started = now::<RT>();
         let mut wanted = self.check(attachments).await;
+        self.has_doubtful_blobs |= is_listed && !wanted.is_empty();
         for folder in 0..=u8::MAX {
             let range = folder_range(folder);
             let referenced = self.seen.ledgers().flat_map(|it| it.references_in(&range)).collect();
@@ -158,14 +158,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
         fetch
     }
 
-    async fn possible_attachments(&self) -> BTreeSet<Digest> {
-        let index = &self.seen_attachments;
-        if index.mentions().nth(MENTIONS_MAX).is_none() {
-            return index.mentions().collect();
-        }
-
+    /// The mentioned digests for which a reachable server has a blob.
+    async fn listed_attachments(&self) -> BTreeSet<Digest> {
         let (mut blobs, _answered) = self.blobs.list_reachable().await;
-        blobs.retain(|blob| index.refers_to(blob) && !self.seen.needs_blob(blob));
+        blobs.retain(|blob| self.seen_attachments.refers_to(blob));
         blobs
     }
 
@@ -178,10 +174,18 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
                 due.extend(now.references_since(then));
             }
         }
+        let is_raised = views.system().feature_level() != self.seen.system().feature_level();
         self.seen = views;
 
         let attachments = self.blobs.attachments();
-        due.extend(attachments.mentions_since(&self.seen_attachments).take(MENTIONS_MAX));
+        let mentions = attachments.mentions_since(&self.seen_attachments);
+        let mentions: Vec<Digest> = mentions.take(MENTIONS_MAX + 1).collect();
+        // A scan finds the blobs among the further mentions, and those that only now can be recorded.
+        if mentions.len() > MENTIONS_MAX || (is_raised && attachments.mentions().next().is_some()) {
+            self.scan_at = self.scan_at.min(self.scan_from);
+            self.blobs.wake_keeper();
+        }
+        due.extend(mentions);
         self.seen_attachments = attachments;
 
         let suspects = std::mem::take(&mut self.blobs.lock().suspects);
@@ -226,7 +230,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
             } else if arriving.contains(&digest) {
                 lacking.remove(&digest);
                 self.arriving.insert(digest);
-            } else if self.seen.needs_blob(&digest) || self.blobs.lock().corrupt.contains(&digest) {
+            } else if self.is_known_blob(&digest) {
                 self.missing.insert(digest);
             } else {
                 self.doubtful.insert(digest);
@@ -235,13 +239,18 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
         lacking
     }
 
+    /// Whether a referenced digest is certainly no checksum.
+    fn is_known_blob(&self, digest: &Digest) -> bool {
+        self.seen.needs_blob(digest)
+            || self.seen.is_recorded_attachment(digest)
+            || self.blobs.lock().corrupt.contains(digest)
+    }
+
     fn on_stored(&mut self, blob: Digest) {
         self.missing.remove(&blob);
         self.doubtful.remove(&blob);
         self.lost.remove(&blob);
-        if records_blobs(&self.seen) && self.seen.ledgers().any(|it| it.is_unrecorded(&blob)) {
-            self.unrecorded.insert(blob);
-        }
+        self.unrecorded.on_stored(blob, &self.seen, &self.seen_attachments);
     }
 
     /// Asks one peer after another for the blobs, and decides what to do about those that none has.
@@ -268,8 +277,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
         self.has_doubtful_blobs = lacks_space;
         if self.blobs.lock().peers.servers().is_subset(&fetch.answered) {
             self.on_lost(&wanted);
-        } else {
-            fetch.undecided = self.doubtful.intersection(&wanted).count();
         }
 
         // A server that connects later causes a scan, which asks for the digests again.
@@ -318,18 +325,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
 
         // For each peer that has been read, its blobs that did not arrive.
         let mut listed = Vec::new();
-        let mut legacy = BTreeSet::new();
         for peer in self.blobs.reachable_servers() {
             if self.is_sync_slow() {
                 self.report(0);
-            }
-            match self.blobs.protocol_of(peer).await {
-                Some(Protocol::Current) => {}
-                Some(Protocol::Legacy) => {
-                    legacy.insert(peer);
-                    continue;
-                }
-                None => continue,
             }
             match self.blobs.copy_marks(peer).await {
                 Ok(true) => {}
@@ -347,13 +345,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
             }
         }
 
-        // An earlier release cannot list its blobs, but the scan asks it for the referenced ones.
-        let fetch = self.scan().await;
-        if let Some(error) = fetch.error {
+        if let Some(error) = self.scan().await.error {
             return failed(error);
         }
-        let mut sources: BTreeSet<_> = legacy.intersection(&fetch.answered).copied().collect();
-        sources.insert(self.blobs.0.node);
+        let mut sources = BTreeSet::from([self.blobs.0.node]);
         for (peer, undelivered) in listed {
             // A compaction may have deleted them. A new sync would only meet its next deletions.
             if self.blobs.has_or_peer_lacks(peer, &undelivered).await {
@@ -365,37 +360,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
             return failed(error);
         }
 
-        // Until the log records them, any digest in a value may be a blob of an earlier release.
-        let undecided = if records_blobs(&self.seen) { 0 } else { fetch.undecided };
-        let unavailable = to_u64(self.missing.difference(&self.lost).count() + undecided);
+        let unavailable = to_u64(self.missing.difference(&self.lost).count());
         SyncReport { sources, unavailable, error: None }
-    }
-
-    /// Has the groups that this server leads record the blobs that their values mention.
-    async fn record_found(&mut self) {
-        let views = self.groups.views();
-        self.unrecorded.retain(|blob| views.ledgers().any(|it| it.is_unrecorded(blob)));
-        if self.unrecorded.is_empty() {
-            return;
-        }
-
-        let groups = self.groups.iter().zip(views.ledgers());
-        let led: Vec<_> =
-            groups.filter_map(|(raft, ledger)| raft.status().is_leader.then_some(ledger)).collect();
-        for ledger in led {
-            let own = self.unrecorded.iter().copied().filter(|blob| ledger.is_unrecorded(blob));
-            let own: Vec<Digest> = own.take(RECORDED_MAX).collect();
-            let mut found = Vec::new();
-            for blob in own {
-                if let Ok(Some((size, _bytes))) = self.blobs.0.store.part(blob, 0, 0).await {
-                    found.push((blob, size));
-                }
-            }
-            if !found.is_empty() {
-                // If the mailbox is full, the next step tries again.
-                self.inputs.push(Input::FoundBlobs(ledger.group(), found)).ok();
-            }
-        }
     }
 
     /// Gives the kernel the facts, if they have changed. `copying` blobs are about to be copied.
@@ -431,12 +397,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
     }
 }
 
-fn records_blobs(views: &Views) -> bool {
-    views.system().feature_level() >= FEATURE_LEVEL_BLOBS
-}
-
 /// The digests whose first byte is `folder`.
-pub(super) fn folder_range(folder: u8) -> RangeInclusive<Digest> {
+pub(crate) fn folder_range(folder: u8) -> RangeInclusive<Digest> {
     let mut first = [0; 32];
     let mut last = [u8::MAX; 32];
     first[0] = folder;
@@ -469,7 +431,7 @@ pub(crate) async fn keep<RT: AsyncRuntime, D: Disk, W: Network>(
         doubtful: BTreeSet::new(),
         has_doubtful_blobs: false,
         arriving: BTreeSet::new(),
-        unrecorded: BTreeSet::new(),
+        unrecorded: Unrecorded::default(),
         peer_changes: 0,
         scan_at: start,
         scan_from: start,

@@ -14,8 +14,9 @@ use std::time::Duration;
 use openraft_rt::Instant;
 use quorate_ledger::{BlobUse, UseKind};
 use quorate_storage::{UploadMark, UploadStamp};
-use quorate_types::Digest;
+use quorate_types::{Digest, Index};
 
+use super::frame::{Comparison, Precedents};
 use super::gc::GRACE;
 
 /// The id for a blob that is stored again just before a reference. It gets a mark only if the blob
@@ -213,10 +214,49 @@ impl<I: Instant> Marks<I> {
     }
 
     fn remove_if_used(&mut self, blob: Digest) {
-        if !self.blobs.get(&blob).is_some_and(MarkedBlob::is_used) {
-            return;
+        if self.blobs.get(&blob).is_some_and(MarkedBlob::is_used) {
+            self.remove_used(blob);
         }
+    }
 
+    /// Answers a server that has marked these uploads. This one has `counted` the references so far.
+    pub(super) fn compare(
+        &self,
+        theirs: &BTreeMap<Digest, Vec<u64>>,
+        counted: Vec<Index>,
+    ) -> Comparison {
+        let used = theirs.values().flatten().copied().filter(|it| self.used.contains(it)).collect();
+
+        // A reference up to `counted` may have removed the mark of an upload that the other lacks.
+        let mut settled = Precedents { positions: counted.clone(), uploads: BTreeSet::new() };
+        for (blob, uploads) in theirs {
+            let own = self.blobs.get(blob).into_iter().flat_map(|marked| &marked.marks);
+            let own = own.filter(|mark| mark.name.upload != ANONYMOUS);
+            // An upload is settled only at a server that has all the others of its blob.
+            if !own.clone().all(|mark| uploads.contains(&mark.name.upload)) {
+                continue;
+            }
+
+            for mark in own {
+                let Some(UploadStamp { positions, .. }) = mark.stamp.clone() else { continue };
+                settled.merge(Precedents { positions, uploads: [mark.name.upload].into() });
+            }
+        }
+        Comparison { counted, used, settled }
+    }
+
+    /// Removes a blob's marks if another server has found references for all of them. The caller
+    /// must have read those references, or one could count again for a later upload.
+    pub(super) fn remove_if_among(&mut self, blob: Digest, used: &BTreeSet<u64>) {
+        let is_among = |marked: &MarkedBlob<I>| {
+            marked.marks.iter().all(|mark| used.contains(&mark.name.upload))
+        };
+        if self.blobs.get(&blob).is_some_and(is_among) {
+            self.remove_used(blob);
+        }
+    }
+
+    fn remove_used(&mut self, blob: Digest) {
         for Mark { name, .. } in self.blobs.remove(&blob).into_iter().flat_map(|it| it.marks) {
             self.obsolete.push(name);
             if name.upload != ANONYMOUS && self.used.insert(name.upload) {

@@ -1,29 +1,19 @@
-//! The other nodes as the blob exchange sees them: their roles, connections and protocols.
+//! The other nodes as the blob exchange sees them: their roles and connections.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use openraft_rt::AsyncRuntime;
-use quorate_types::feature_level::FEATURE_LEVEL_BLOBS;
 use quorate_types::quorum::majority;
-use quorate_types::{Digest, Disk, GroupId, Network, NodeId};
+use quorate_types::{Digest, Disk, Network, NodeId};
 
-use super::frame::{Frame, PROBE};
-use super::{BlobExchange, REQUEST_TIMEOUT};
+use super::BlobExchange;
 use crate::discovery::workers::{Rights, WorkerRights};
-
-/// The frames that a peer's binary knows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Protocol {
-    /// Only those that read and offer single blobs.
-    Legacy,
-    Current,
-}
 
 #[derive(Default)]
 pub(super) struct Peers {
-    /// The connected peers, with their protocols once they have been probed.
-    up: BTreeMap<NodeId, Option<Protocol>>,
+    /// The connected peers.
+    up: BTreeSet<NodeId>,
     servers: BTreeSet<NodeId>,
     /// The worker nodes, which only cache blobs: they are never asked for one, or counted.
     workers: BTreeSet<NodeId>,
@@ -58,8 +48,7 @@ impl Peers {
 
     /// Returns whether the peer may have blobs to copy.
     pub(super) fn connect(&mut self, peer: NodeId) -> bool {
-        // The peer may have returned with another binary.
-        self.up.insert(peer, None);
+        self.up.insert(peer);
 
         let is_source = !self.is_worker(peer);
         self.changes += u64::from(is_source);
@@ -75,7 +64,7 @@ impl Peers {
     }
 
     pub(super) fn is_up(&self, peer: NodeId) -> bool {
-        self.up.contains_key(&peer)
+        self.up.contains(&peer)
     }
 
     pub(super) fn is_worker(&self, node: NodeId) -> bool {
@@ -115,7 +104,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     /// server in its member list yet.
     pub(super) fn reachable_servers(&self) -> Vec<NodeId> {
         let peers = &self.lock().peers;
-        peers.up.keys().copied().filter(|peer| !peers.is_worker(*peer)).collect()
+        peers.up.iter().copied().filter(|peer| !peers.is_worker(*peer)).collect()
     }
 
     /// The reachable servers, in an order that spreads blobs across them.
@@ -126,24 +115,5 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             peers.rotate_left(first);
         }
         peers
-    }
-
-    /// The protocol of a peer, or `None` if the peer does not answer.
-    pub(super) async fn protocol_of(&self, peer: NodeId) -> Option<Protocol> {
-        let level = self.groups().map(|groups| groups.view(GroupId::SYSTEM).feature_level());
-        if level >= Some(FEATURE_LEVEL_BLOBS) {
-            return Some(Protocol::Current);
-        }
-        let known = *self.lock().peers.up.get(&peer)?;
-        if known.is_some() {
-            return known;
-        }
-
-        let probe = |id| Frame::Get { id, digest: Digest::default(), offset: PROBE };
-        let response = self.request(peer, REQUEST_TIMEOUT, probe).await?;
-        let is_current = matches!(response, Frame::Hello { .. });
-        let protocol = if is_current { Protocol::Current } else { Protocol::Legacy };
-        self.lock().peers.up.entry(peer).and_modify(|known| *known = Some(protocol));
-        Some(protocol)
     }
 }

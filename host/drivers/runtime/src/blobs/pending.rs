@@ -9,13 +9,14 @@
 //! majority stored the upload before it was acknowledged. So an upload is *pending* unless a
 //! majority of the voters have no mark for it. New voters copy the marks with the blobs.
 
+mod comparison;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
 use quorate_ledger::BlobUse;
 use quorate_storage::{BlobError, UploadStamp};
-use quorate_types::feature_level::FEATURE_LEVEL_COMPACTION;
 use quorate_types::{Digest, Disk, GroupId, Index, Network, NodeId, Time};
 
 use super::frame::{Frame, Precedents};
@@ -25,7 +26,7 @@ use crate::groups::Groups;
 use crate::parts::WallClock;
 
 const STEP_INTERVAL: Duration = Duration::from_secs(1);
-/// The steps between two searches for expired marks.
+/// The steps between two searches for expired marks, and for references that this server has missed.
 const EXPIRY_STEPS: u64 = 60;
 /// A frame ends with the blob at which it reaches this many uploads (360 KiB).
 const PAGE_UPLOADS: usize = 8192;
@@ -72,10 +73,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
 
         // Otherwise a blob that is uploaded often would collect marks between two steps.
         self.unmark_used();
-        let level = self.groups().map(|groups| groups.view(GroupId::SYSTEM).feature_level());
-        let may_be_legacy = level.is_some_and(|level| level < FEATURE_LEVEL_COMPACTION);
-        let fallback = if may_be_legacy { UNCOUNTED } else { ANONYMOUS };
-        self.write_marks(vec![(blob, upload.unwrap_or(fallback))]).await?;
+        self.write_marks(vec![(blob, upload.unwrap_or(ANONYMOUS))]).await?;
 
         let is_loaded = self.await_marks(STEP_INTERVAL).await.is_some();
         let positions = self.positions().filter(|_positions| is_loaded && upload.is_some());
@@ -164,6 +162,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         for step in 0_u64.. {
             if step.is_multiple_of(EXPIRY_STEPS) {
                 self.lock().marks.expire(now::<RT>());
+                self.compare_marks().await;
             }
 
             let stepped = self.step_marks(&groups, &mut is_complete).await;
@@ -185,9 +184,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         if self.lock().marking.seen.is_none() {
             self.load_marks(groups).await?;
         }
-        // Below this level, an earlier release may still run on this directory.
-        if !*is_complete && groups.view(GroupId::SYSTEM).feature_level() >= FEATURE_LEVEL_COMPACTION
-        {
+        // Until the initial raise, an earlier release may still run on this directory.
+        if !*is_complete && !groups.view(GroupId::SYSTEM).needs_initial_raise() {
             self.0.store.marks().set_complete().await?;
             *is_complete = true;
         }
@@ -302,6 +300,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     pub(super) async fn copy_marks(&self, peer: NodeId) -> Result<bool, BlobError> {
         let Some(marked) = self.marked_at(peer).await else { return Ok(false) };
         self.adopt_marks(marked).await?;
+        self.compare_marks_with(peer).await;
         Ok(true)
     }
 }

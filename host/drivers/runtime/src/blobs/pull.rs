@@ -11,7 +11,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures::StreamExt as _;
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 use openraft_rt::AsyncRuntime;
 use quorate_storage::VerifiedBlob;
 use quorate_types::limits::BLOB_BYTES_MAX;
@@ -20,12 +22,14 @@ use quorate_types::{Digest, Disk, Network, NodeId, RequestError};
 use super::frame::{Frame, SIZE_ONLY};
 use super::peers::has_majority;
 use super::server::SERVED_MAX;
-use super::{BlobExchange, REQUEST_TIMEOUT, to_u64, unavailable};
+use super::{BlobExchange, REQUEST_TIMEOUT, SUSPECTS_MAX, to_u64, unavailable};
 
 /// Passes over the peers while one that may have the blob is unresponsive.
 const ROUNDS: u32 = 3;
 /// Pause between passes, long enough to re-establish a connection.
 const PAUSE: Duration = Duration::from_secs(1);
+/// For more digests than this, listing all blobs of the peers is cheaper than asking for each.
+const ASKED_MAX: usize = 4096;
 
 pub(super) enum Pulled {
     Whole(VerifiedBlob),
@@ -119,6 +123,59 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         digests
     }
 
+    /// Like [`Self::existing`], but misses no acknowledged blob, and waits for only a majority.
+    pub(crate) async fn acknowledged(
+        &self,
+        mut digests: BTreeSet<Digest>,
+    ) -> Result<BTreeSet<Digest>, RequestError> {
+        if digests.len() > ASKED_MAX {
+            return Ok(&digests & &self.list_acknowledged().await?);
+        }
+
+        let mut unknown = self.lacking(&digests).await;
+        let asked: Vec<Digest> = unknown.iter().copied().collect();
+        let peers = self.reachable_servers().into_iter();
+        let mut answers: FuturesUnordered<_> = peers.map(|it| self.stored_at(it, &asked)).collect();
+
+        let voters = self.lock().peers.voters().clone();
+        let mut answered = BTreeSet::from([self.0.node]);
+        while !unknown.is_empty() && !has_majority(&answered, &voters) {
+            let Some(answer) = answers.next().await else {
+                let reason = "no majority of the voters has said which blobs it stores";
+                return Err(RequestError::Unavailable(reason.to_owned()));
+            };
+            if let Some((peer, stored)) = answer {
+                answered.insert(peer);
+                unknown.retain(|digest| !stored.contains(digest));
+            }
+        }
+
+        digests.retain(|digest| !unknown.contains(digest));
+        Ok(digests)
+    }
+
+    /// The peer with those of the blobs that it stores, or `None` if it does not answer.
+    async fn stored_at(
+        &self,
+        peer: NodeId,
+        digests: &[Digest],
+    ) -> Option<(NodeId, BTreeSet<Digest>)> {
+        let mut stored = BTreeSet::new();
+        for some in digests.chunks(SERVED_MAX) {
+            let request = |&digest: &Digest| {
+                let get = move |id| Frame::Get { id, digest, offset: SIZE_ONLY };
+                self.request(peer, REQUEST_TIMEOUT, get)
+            };
+            let responses = join_all(some.iter().map(request)).await;
+            for (digest, response) in some.iter().zip(responses) {
+                if matches!(response?, Frame::Part { .. }) {
+                    stored.insert(*digest);
+                }
+            }
+        }
+        Some((peer, stored))
+    }
+
     /// Reads the local copy, or a peer's if that is missing or corrupt.
     pub(super) async fn find(&self, digest: Digest) -> Result<VerifiedBlob, RequestError> {
         match self.read_local(digest).await {
@@ -192,18 +249,31 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             if total > BLOB_BYTES_MAX || (bytes.is_empty() && offset < total) {
                 return Pulled::Absent { is_known: true };
             }
+            // Growing by steps would copy all earlier chunks at once.
+            received.reserve(usize::try_from(total.saturating_sub(offset)).unwrap_or(0));
             received.extend_from_slice(&bytes);
             if to_u64(received.len()) < total {
                 continue;
             }
 
-            if let Ok(blob) = VerifiedBlob::expecting(digest, received.split().freeze()).await {
+            if let Ok(blob) = self.0.store.verify(digest, received.split().freeze()).await {
                 return Pulled::Whole(blob);
             }
             if !std::mem::take(&mut is_mixed) {
-                tracing::warn!(%peer, %digest, "a peer sent a blob that does not match its digest");
+                self.report_mismatch(peer, digest);
                 return Pulled::Absent { is_known: true };
             }
+        }
+    }
+
+    /// Every read of a lost blob meets the same corrupt copies, so each is logged once.
+    fn report_mismatch(&self, peer: NodeId, digest: Digest) {
+        let mismatches = &mut self.lock().mismatches;
+        if mismatches.insert((peer, digest)) {
+            tracing::warn!(%peer, %digest, "a peer sent a blob that does not match its digest");
+        }
+        if mismatches.len() > SUSPECTS_MAX {
+            mismatches.pop_first();
         }
     }
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::future::{join, join_all};
 use openraft_rt::AsyncRuntime;
-use quorate_storage::VerifiedBlob;
 use quorate_types::limits::{BLOB_BYTES_MAX, BLOB_CHUNK_BYTES};
 use quorate_types::{Digest, Disk, Network, NodeId};
 
@@ -90,6 +89,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             | Frame::Absent { id }
             | Frame::Stored { id, .. }
             | Frame::Marked { id, .. }
+            | Frame::Compared { id, .. }
             | Frame::Refused { id, .. }
             | Frame::Hello { id }
             | Frame::Voters { id, .. }
@@ -129,6 +129,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             | Frame::Fetch { id, .. }
             | Frame::Sync { id, .. }
             | Frame::ListMarked { id, .. }
+            | Frame::CompareMarks { id, .. }
             | Frame::Compact { id, .. }
                 if !is_server() =>
             {
@@ -150,6 +151,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
                     let uploads =
                         this.marked_after(after).await.ok_or("this server is starting")?;
                     Ok(Frame::Marked { id, uploads })
+                });
+            }
+            Frame::CompareMarks { id, uploads } => {
+                self.spawn(from, id, Pool::Copies, move |this| async move {
+                    let comparison = this.compare(&uploads).ok_or("this server is starting")?;
+                    Ok(Frame::Compared { id, comparison })
                 });
             }
             Frame::Compact { id, run, step } => {
@@ -284,7 +291,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         inline: Option<Bytes>,
     ) -> Result<(), String> {
         let blob = if let Some(content) = inline {
-            VerifiedBlob::expecting(digest, content).await.map_err(|error| error.to_string())?
+            self.0.store.verify(digest, content).await.map_err(|error| error.to_string())?
         } else if let Ok(Some(own)) = self.read_local(digest).await {
             own
         } else {

@@ -14,13 +14,15 @@ use futures::StreamExt as _;
 use futures::future::join;
 use futures::stream::FuturesUnordered;
 use openraft_rt::{AsyncRuntime, Instant};
+use quorate_storage::AGENT_RESERVES;
 use quorate_storage::VerifiedBlob;
+use quorate_types::doctor::DiskSpace;
 use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::{Digest, Disk, GroupId, Network, NodeId, RequestError};
 
 use super::frame::{Frame, Precedents};
 use super::old_versions::SHORT_AGE_MIN;
-use super::peers::{Protocol, has_majority};
+use super::peers::has_majority;
 use super::{BlobExchange, REQUEST_TIMEOUT, WHOLE_BYTES_MAX, now, to_u64, unavailable};
 
 /// After its first failure, an upload is retried for this long, which outlasts an election.
@@ -189,7 +191,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     /// Stores a blob on a majority of the voters, and offers it to the other servers.
     pub async fn put(&self, content: Bytes) -> Result<Digest, RequestError> {
         let got = to_u64(content.len());
-        let blob = VerifiedBlob::new(content).await.map_err(|_too_large| {
+        let blob = self.0.store.hash(content).await.map_err(|_too_large| {
             RequestError::TooLarge { what: "the blob".to_owned(), got, limit: BLOB_BYTES_MAX }
         })?;
 
@@ -207,6 +209,16 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             Err(error) if error.is_full() => Err(self.disk_full()),
             Err(error) => Err(RequestError::Unavailable(format!("cannot store a blob: {error}"))),
         }
+    }
+
+    /// Like `put_for_agent`, but this node's disk does not matter while a majority has the space.
+    /// Otherwise one leader's disk would keep everything in memory, until the shard refuses work.
+    pub(crate) async fn put_pack(&self, content: Bytes) -> Result<Digest, RequestError> {
+        let size = to_u64(content.len());
+        let fits = |disk: DiskSpace| disk.free >= size + AGENT_RESERVES * disk.log_reserve();
+        let has_space = self.lock().quorum_space.is_some_and(fits);
+
+        if has_space { self.put(content).await } else { self.put_for_agent(content).await }
     }
 
     /// Makes sure that a majority of the voters store an existing blob, and returns its size. The
@@ -321,13 +333,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     /// Waits for no server, because one that misses the frame only keeps its mark for longer.
     fn settle_everywhere(&self, digest: Digest, upload: u64, precedents: Precedents) {
         for server in self.reachable_servers() {
-            let this = self.clone();
-            let frame = Frame::Settle { digest, upload, precedents: precedents.clone() };
-            drop(RT::spawn(async move {
-                if this.protocol_of(server).await == Some(Protocol::Current) {
-                    this.send(server, &frame);
-                }
-            }));
+            self.send(server, &Frame::Settle { digest, upload, precedents: precedents.clone() });
         }
         self.spawn_settle(digest, upload, precedents);
     }
@@ -412,10 +418,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             return self.voter_sets_as_leader().await;
         }
 
-        // A leader of an earlier release holds no handovers, so it has nothing to add.
-        if self.protocol_of(asked).await? == Protocol::Legacy {
-            return Some(vec![self.lock().peers.voters().clone()]);
-        }
         let response = self.request(asked, VOTERS_TIMEOUT, |id| Frame::GetVoters { id }).await;
         let Frame::Voters { sets, .. } = response? else { return None };
         Some(sets)

@@ -6,7 +6,6 @@ use std::time::Duration;
 use openraft_rt::{AsyncRuntime, Instant as _, Select2};
 use quorate_kernel::io::Input;
 use quorate_ledger::AttachmentIndex;
-use quorate_types::feature_level::FEATURE_LEVEL_BLOBS;
 use quorate_types::{Digest, Disk, Network, RequestError};
 
 use crate::handle::{Handle, compaction};
@@ -45,8 +44,21 @@ pub(super) async fn scan_blobs<RT: AsyncRuntime, D: Disk, W: Network>(
         let index = parts.blobs.attachments();
         let is_referenced = |blob: &_| view.refers_to(blob) || index.is_in_container(blob);
         let mut expired = parts.blobs.expired(folder, is_referenced).await;
-        if view.system().feature_level() >= FEATURE_LEVEL_BLOBS {
+        // Until the initial raise, an earlier release may still run on this directory.
+        if !view.system().needs_initial_raise() {
             parts.blobs.save_ages(folder).await;
+        }
+
+        let forget = async {
+            handle.forget_deleted_blobs(folder).await?;
+            handle.forget_attachments_in(folder).await
+        };
+        match RT::select2(&mut ended, forget).await {
+            Select2::First(_) => break,
+            Select2::Second(Ok(())) => {}
+            Select2::Second(Err(error)) => {
+                tracing::debug!(%error, "the records of unused blobs stay until the next pass");
+            }
         }
 
         folder = folder.wrapping_add(1);

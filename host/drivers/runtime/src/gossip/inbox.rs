@@ -43,15 +43,12 @@ struct State {
     turns: VecDeque<NodeId>,
     bytes: usize,
     dropped: u64,
-    is_enabled: bool,
     is_closed: bool,
     reader: Option<Waker>,
 }
 
 impl State {
     fn push(&mut self, from: NodeId, frame: &Bytes) {
-        // A peer sends only at a feature level that has gossip keys.
-        self.is_enabled = true;
         let bytes = frame.len() + FRAME_OVERHEAD;
         let queued = self.queues.get(&from).map_or(0, |queue| queue.bytes);
         if queued >= PEER_BYTES_MAX || self.bytes + bytes > BYTES_MAX || self.is_closed {
@@ -128,18 +125,6 @@ impl GossipInbox {
         reader.into_iter().for_each(Waker::wake);
     }
 
-    /// Whether the cluster has gossip keys. `is_supported` is asked until it has once said so.
-    pub(super) fn is_enabled(&self, is_supported: impl FnOnce() -> bool) -> bool {
-        if self.0.lock().is_enabled {
-            return true;
-        }
-        let is_supported = is_supported();
-        if is_supported {
-            self.change(|state| state.is_enabled = true);
-        }
-        is_supported
-    }
-
     pub(super) fn close(&self) {
         self.change(|state| state.is_closed = true);
     }
@@ -158,18 +143,9 @@ impl GossipInbox {
 
     /// Waits for the next event. Returns `None` once the inbox is closed.
     pub(super) async fn pop(&self) -> Option<Event> {
-        self.wait(State::pop).await
-    }
-
-    /// Waits until the inbox is enabled or closed.
-    pub(super) async fn enabled(&self) {
-        self.wait(|state| state.is_enabled.then_some(())).await;
-    }
-
-    async fn wait<T>(&self, ready: fn(&mut State) -> Option<T>) -> Option<T> {
         poll_fn(|context| {
             let mut state = self.0.lock();
-            let found = ready(&mut state);
+            let found = state.pop();
             if found.is_some() || state.is_closed {
                 return Poll::Ready(found);
             }
@@ -207,8 +183,6 @@ mod tests {
         assert!(!inbox.intercept(&frame(1, Lane::Gossip, &own)));
         assert!(!inbox.intercept(&frame(1, Lane::Blob, &Bytes::from("fix1"))));
         assert!(!inbox.intercept(&NetworkEvent::PeerUp(NodeId(1))));
-        assert!(!inbox.is_enabled(|| false));
         assert!(inbox.intercept(&frame(1, Lane::Blob, &own)));
-        assert!(inbox.is_enabled(|| false));
     }
 }

@@ -9,6 +9,7 @@
 //! worth having. The reader reports it.
 
 mod attachments;
+mod decisions;
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -17,7 +18,6 @@ use openraft_rt::AsyncRuntime;
 use quorate_ledger::{Ledger, SnapshotParts};
 use quorate_raft::run_blocking;
 use quorate_storage::{BackupGroup, BackupHeader, BackupWriter};
-use quorate_types::feature_level::FEATURE_LEVEL_BLOBS;
 use quorate_types::service::{BorrowedFuture, Source};
 use quorate_types::{
     Digest, Disk, Generation, GroupId, Index, Network, NodeId, NodeService as _, Request,
@@ -25,6 +25,7 @@ use quorate_types::{
 };
 
 use self::attachments::AttachmentSearch;
+use self::decisions::Decisions;
 use super::Handle;
 use super::submitter::stopping;
 use crate::blobs::Hold;
@@ -52,12 +53,13 @@ struct CapturedGroup {
     ledger: Ledger,
 }
 
-/// The remaining content, written in this order: groups, blobs, trailer.
+/// The remaining content, written in this order: groups, blobs, decisions, trailer.
 struct Content {
     writer: BackupWriter,
     groups: VecDeque<CapturedGroup>,
     blobs: BTreeSet<Digest>,
     attachments: AttachmentSearch,
+    decisions: Decisions,
     /// Whether a read has already waited in vain for a server that is down.
     has_waited: bool,
     /// The parts of the current group that follow `rest`.
@@ -110,6 +112,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
                         Ok(chunk) => chunk,
                         Err(error) => return Some(Err(error)),
                     }
+                } else if let Some(decision) = content.decisions.next(&self.handle).await {
+                    content.rest = decision;
+                    content.writer.decision(content.rest.len())
                 } else {
                     return Some(Ok(content.writer.end()));
                 };
@@ -153,25 +158,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
         }
     }
 
-    /// Returns the digests in values that the log does not record as blobs, and that may be blobs.
+    /// Returns the digests in values that the log does not record as blobs, and that are blobs.
     async fn unrecorded_blobs(&self, groups: &[CapturedGroup]) -> BTreeSet<Digest> {
         let blobs = &self.handle.parts().blobs;
         let unrecorded = groups.iter().flat_map(|CapturedGroup { ledger, .. }| {
             ledger.kv_blob_refs().filter(|digest| ledger.is_unrecorded(digest))
         });
-        let unrecorded: BTreeSet<Digest> = unrecorded.collect();
-        let found = blobs.existing(unrecorded.clone()).await;
-
-        // The others are checksums, unless the log keeps no records yet and a server that may have
-        // them is down. One read tells whether such a server exists.
-        let level = groups.first().map_or(0, |system| system.ledger.feature_level());
-        if level < FEATURE_LEVEL_BLOBS
-            && let Some(unknown) = unrecorded.difference(&found).next()
-            && !matches!(blobs.read(*unknown).await, Err(RequestError::NotFound(_)))
-        {
-            return unrecorded;
-        }
-        found
+        blobs.existing(unrecorded.collect()).await
     }
 
     async fn header(&mut self) -> Result<Bytes, RequestError> {
@@ -196,14 +189,17 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
             let mentions = ledgers().flat_map(Ledger::inline_mentions).collect();
             blobs.extend(attachments.among(self.handle.blobs(), mentions).await?);
         }
+        let feature_level = groups.first().map_or(0, |captured| captured.ledger.feature_level());
+        let decisions = Decisions::so_far(&self.handle, feature_level).await;
         let head = BackupHeader {
             cluster: origin.cluster,
             generation: origin.generation,
             shards: layout.shard_count(),
-            feature_level: groups.first().map_or(0, |captured| captured.ledger.feature_level()),
+            feature_level,
             node: origin.node,
             taken: (self.handle.parts().wall)(),
             blobs: self.with_blobs,
+            council_height: decisions.last(),
         };
         let (writer, first) = BackupWriter::start(&head);
         self.stage = Stage::Writing(Box::new(Content {
@@ -211,6 +207,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
             groups: groups.into(),
             blobs,
             attachments,
+            decisions,
             has_waited: false,
             parts: None,
             rest: Bytes::new(),

@@ -1,17 +1,19 @@
 //! The events of a call, as its caller reads them.
 
+use std::sync::Arc;
+
 use openraft_rt::AsyncRuntime;
 use quorate_kernel::io::Input;
 use quorate_types::CallId;
 use quorate_types::passthrough::WINDOW_BYTES;
-use quorate_types::service::{BorrowedFuture, Source};
-use quorate_types::span::ActiveSpan;
+use quorate_types::service::{BorrowedFuture, ReplyMemory, Source};
+use quorate_types::span::{ActiveSpan, Tracer};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::window::ReadCount;
 
 use super::CallItem;
 use super::submitter::{Submitter, stopping};
-use super::waiters::{CALL_EVENTS_MAX, Unread, is_last};
+use super::waiters::{CALL_EVENTS_MAX, Caller, is_last};
 use crate::queue::Queue;
 use crate::telemetry::spans;
 
@@ -20,7 +22,6 @@ pub(super) struct CallStream<RT: AsyncRuntime> {
     submitter: Submitter<RT>,
     id: CallId,
     queue: Queue<CallItem>,
-    unread: Unread,
     span: Option<ActiveSpan>,
     /// Whether the last event was read, so that nothing is left to cancel.
     has_ended: bool,
@@ -30,19 +31,23 @@ pub(super) struct CallStream<RT: AsyncRuntime> {
 impl<RT: AsyncRuntime> CallStream<RT> {
     pub(super) fn start(
         submitter: Submitter<RT>,
-        call: CallSpec,
-        span: Option<ActiveSpan>,
+        mut call: CallSpec,
+        memory: Option<Box<dyn ReplyMemory>>,
+        tracer: Option<&Arc<dyn Tracer>>,
     ) -> Self {
+        let span = tracer.and_then(|tracer| spans::start_call(tracer, &call));
+        call.parent = span.as_ref().map(ActiveSpan::id);
+
         // The window bounds a paced reply, even if each of its chunks is a single byte.
         let window = usize::try_from(WINDOW_BYTES).unwrap_or_default();
         let queue = Queue::new(CALL_EVENTS_MAX + window);
-        let (id, unread, is_stopping) = {
+        let (id, is_stopping) = {
             let mut waiters = submitter.waiters.lock();
             let id = CallId(waiters.next_id());
             if !waiters.ended {
-                waiters.calls.insert(id, queue.clone());
+                waiters.calls.insert(id, Caller { queue: queue.clone(), memory });
             }
-            (id, waiters.unread.clone(), waiters.ended)
+            (id, waiters.ended)
         };
         let input = Input::Call { id, spec: Box::new(call) };
         let pushed = if is_stopping { Err(stopping()) } else { submitter.push(input) };
@@ -51,7 +56,7 @@ impl<RT: AsyncRuntime> CallStream<RT> {
             queue.push_always(Err(error));
             queue.close();
         }
-        Self { submitter, id, queue, unread, span, has_ended: false, read: ReadCount::default() }
+        Self { submitter, id, queue, span, has_ended: false, read: ReadCount::default() }
     }
 
     /// Lets the agent of a paced reply send more.
@@ -66,7 +71,6 @@ impl<RT: AsyncRuntime> Source<CallItem> for CallStream<RT> {
     fn next(&mut self) -> BorrowedFuture<'_, Option<CallItem>> {
         Box::pin(async {
             let event = self.queue.pop().await?;
-            self.unread.read(&event);
             self.has_ended = is_last(&event);
             if let Ok(CallEvent::Chunk(chunk)) = &event {
                 self.acknowledge(chunk);
@@ -84,10 +88,6 @@ impl<RT: AsyncRuntime> Drop for CallStream<RT> {
         }
         if self.submitter.waiters.lock().calls.remove(&self.id).is_some() {
             self.submitter.inputs.push_always(Input::CancelCall(self.id));
-        }
-        // Nothing more can be queued, so release the unread bytes.
-        while let Some(event) = self.queue.try_pop() {
-            self.unread.read(&event);
         }
     }
 }

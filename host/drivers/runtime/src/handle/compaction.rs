@@ -20,7 +20,6 @@ use openraft_rt::{AsyncRuntime, Instant as _};
 use quorate_ledger::{AttachmentIndex, Views};
 use quorate_raft::run_blocking;
 use quorate_types::compaction::{Compaction, NodeCompaction};
-use quorate_types::feature_level::FEATURE_LEVEL_COMPACTION;
 use quorate_types::service::Erasure;
 use quorate_types::{Disk, GroupId, Network, NodeId, NodeService as _, Request, RequestError};
 
@@ -31,7 +30,7 @@ use super::submitter::stopping;
 use crate::blobs::{Step, StepStatus};
 
 /// The deadline of a barrier or an entry, which is long enough to replace a lost leader.
-const REQUEST_MS: u64 = 20_000;
+pub(super) const REQUEST_MS: u64 = 20_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A node that misses this many polls in a row, a second apart, is left out.
 const MISSED_MAX: u32 = 4;
@@ -41,19 +40,8 @@ const STEP_TIME_MAX: Duration = Duration::from_secs(3600);
 /// The least time in which a retry still gets a response that is to be erased.
 const RETRY_TIME: Duration = Duration::from_secs(10);
 
-/// Fails unless every member can take part.
-pub(super) async fn check_level<RT: AsyncRuntime, D: Disk, W: Network>(
-    handle: &Handle<RT, D, W>,
-) -> Result<(), RequestError> {
-    handle.request(Request::ReadBarrier(vec![GroupId::SYSTEM]), REQUEST_MS).await?;
-    if handle.views().system().feature_level() < FEATURE_LEVEL_COMPACTION {
-        return Err(quorate_kernel::needs_upgrade("a compaction"));
-    }
-    Ok(())
-}
-
 /// Returns a state that has every write which was acknowledged before this call.
-async fn current_state<RT: AsyncRuntime, D: Disk, W: Network>(
+pub(super) async fn current_state<RT: AsyncRuntime, D: Disk, W: Network>(
     handle: &Handle<RT, D, W>,
 ) -> Result<Views, RequestError> {
     handle.request(Request::ReadBarrier(handle.layout().groups().collect()), REQUEST_MS).await?;
@@ -85,6 +73,10 @@ pub(super) async fn coordinate<RT: AsyncRuntime, D: Disk, W: Network>(
     handle: Handle<RT, D, W>,
 ) -> Result<Compaction, RequestError> {
     let start = current_state(&handle).await?;
+    if start.system().needs_initial_raise() {
+        return Err(quorate_kernel::not_raised());
+    }
+
     let nodes = members(&start).into_iter().map(|node| (node, NodeCompaction::new(node))).collect();
     let has_session_packs = start.shards().any(|shard| shard.sessions_use_disk());
     let erasures = run_blocking::<RT, Vec<_>>(move || {

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Waker;
 
 use openraft_rt::{AsyncRuntime, OneshotSender};
 use quorate_kernel::{ApiRequestId, HealthGauges, KernelMetrics, SubscriptionId};
 use quorate_ledger::ClockOffset;
 use quorate_types::access::ValidTokens;
-use quorate_types::service::NodePhase;
+use quorate_types::service::{NodePhase, ReplyMemory};
 use quorate_types::view::CallEvent;
 use quorate_types::{CallId, RequestError};
 
@@ -20,28 +19,22 @@ use crate::queue::Queue;
 /// Reply chunks buffered for one slow caller. A reply is at most 64 MiB; the count is high enough
 /// for an agent that streams a token at a time.
 pub(super) const CALL_EVENTS_MAX: usize = 4096;
-/// Limit on the reply bytes buffered for all callers together.
-const UNREAD_BYTES_MAX: usize = 512 << 20;
 
-/// The reply bytes that callers have not read yet. Clones share the count.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Unread(Arc<AtomicUsize>);
+/// The receiving end of a call.
+pub(super) struct Caller {
+    pub(super) queue: Queue<CallItem>,
+    /// `None` for a caller inside the node, which reads each chunk as it arrives.
+    pub(super) memory: Option<Box<dyn ReplyMemory>>,
+}
 
-impl Unread {
-    /// Queues a reply chunk. Returns false if the caller's limit or the shared limit is reached.
-    fn queue(&self, queue: &Queue<CallItem>, event: CallItem) -> bool {
-        let bytes = chunk_bytes(&event);
-        let fits = self.0.load(Ordering::Relaxed) + bytes <= UNREAD_BYTES_MAX;
-        let taken = fits && queue.push(event).is_ok();
-        if taken {
-            // A fast reader may already have subtracted this; the wrapping sum still ends up right.
-            self.0.fetch_add(bytes, Ordering::Relaxed);
+impl Caller {
+    /// Queues an event. Returns false if the queue is full, or there is no memory for the chunk.
+    fn push(&self, mut event: CallItem) -> bool {
+        if let (Ok(CallEvent::Chunk(chunk)), Some(memory)) = (&mut event, &self.memory) {
+            let Some(held) = memory.hold(std::mem::take(chunk)) else { return false };
+            *chunk = held;
         }
-        taken
-    }
-
-    pub(super) fn read(&self, event: &CallItem) {
-        self.0.fetch_sub(chunk_bytes(event), Ordering::Relaxed);
+        self.queue.push(event).is_ok()
     }
 }
 
@@ -50,19 +43,14 @@ pub(crate) fn is_last(event: &CallItem) -> bool {
     event.as_ref().map_or(true, CallEvent::is_last)
 }
 
-fn chunk_bytes(event: &CallItem) -> usize {
-    if let Ok(CallEvent::Chunk(bytes)) = event { bytes.len() } else { 0 }
-}
-
 /// The requests and calls that wait for the kernel, and the status that the kernel last published.
 pub(crate) struct Waiters<RT: AsyncRuntime> {
     pub(super) requests: BTreeMap<ApiRequestId, ResponseSender<RT>>,
-    pub(super) calls: BTreeMap<CallId, Queue<CallItem>>,
+    pub(super) calls: BTreeMap<CallId, Caller>,
     pub(super) subscriptions: BTreeMap<SubscriptionId, Queue<PageItem>>,
     /// The callers that have got events in this step. Each is woken once, after the step, and then
     /// finds a short reply complete.
     callers: Vec<Waker>,
-    pub(super) unread: Unread,
     next: u64,
     pub(super) ended: bool,
     pub(super) ready: Result<(), String>,
@@ -83,7 +71,6 @@ impl<RT: AsyncRuntime> Default for Waiters<RT> {
             calls: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
             callers: Vec::new(),
-            unread: Unread::default(),
             next: 0,
             ended: false,
             ready: Err("the node is starting".to_owned()),
@@ -104,9 +91,10 @@ impl<RT: AsyncRuntime> Waiters<RT> {
     /// Forwards a call event. Returns false if the caller was cut off for reading too slowly.
     pub(crate) fn send_event(&mut self, id: CallId, event: CallItem) -> bool {
         let last = is_last(&event);
-        let Some(queue) = self.calls.get(&id) else { return true };
+        let Some(caller) = self.calls.get(&id) else { return true };
+        let queue = &caller.queue;
         self.callers.extend(queue.take_reader());
-        let taken = self.unread.queue(queue, event);
+        let taken = caller.push(event);
         if !taken {
             queue.push_always(Err(RequestError::Timeout("the caller reads too slowly".to_owned())));
         }
@@ -144,7 +132,7 @@ impl<RT: AsyncRuntime> Waiters<RT> {
         for (_id, sender) in std::mem::take(&mut self.requests) {
             drop(sender.send(Err(stopping())));
         }
-        for (_id, queue) in std::mem::take(&mut self.calls) {
+        for (_id, Caller { queue, .. }) in std::mem::take(&mut self.calls) {
             queue.push_always(Err(stopping()));
             queue.close();
         }
@@ -159,6 +147,8 @@ impl<RT: AsyncRuntime> Waiters<RT> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
     use bytes::Bytes;
     use quorate_sim_runtime::SimRuntime;
 
@@ -166,15 +156,15 @@ mod tests {
 
     #[test]
     fn caller_is_woken_once_after_the_step_or_when_the_node_stops() {
-        struct Caller(AtomicUsize);
-        impl std::task::Wake for Caller {
+        struct Wakes(AtomicUsize);
+        impl std::task::Wake for Wakes {
             fn wake(self: Arc<Self>) {
                 self.0.fetch_add(1, Ordering::Relaxed);
             }
         }
         let (mut waiters, queue) = (Waiters::<SimRuntime>::default(), Queue::new(CALL_EVENTS_MAX));
-        waiters.calls.insert(CallId(1), queue.clone());
-        let caller = Arc::new(Caller(AtomicUsize::new(0)));
+        waiters.calls.insert(CallId(1), Caller { queue: queue.clone(), memory: None });
+        let caller = Arc::new(Wakes(AtomicUsize::new(0)));
         let waker = Waker::from(Arc::clone(&caller));
         let mut context = std::task::Context::from_waker(&waker);
         assert!(std::pin::pin!(queue.pop()).poll(&mut context).is_pending());
@@ -186,29 +176,22 @@ mod tests {
     }
 
     #[test]
-    fn unread_reply_bytes_are_bounded_across_callers() {
-        let mut waiters = Waiters::<SimRuntime>::default();
-        let part = Bytes::from(vec![7; 64 << 20]);
-        let mut send_event = |caller| {
-            let queue = Queue::new(CALL_EVENTS_MAX);
-            waiters.calls.insert(CallId(caller), queue.clone());
-            (waiters.send_event(CallId(caller), Ok(CallEvent::Chunk(part.clone()))), queue)
-        };
-        let queues: Vec<_> = (0..8).map(&mut send_event).collect();
-        assert!(queues.iter().all(|(taken, _queue)| *taken));
-        let (taken, queue) = send_event(8);
-        assert!(!taken);
-        assert!(
-            matches!(queue.try_pop(), Some(Err(RequestError::Timeout(_)))),
-            "the caller gets an error"
-        );
-        let read = queues[0].1.try_pop().expect("a part");
-        waiters.unread.read(&read);
-        let queue = Queue::new(1);
-        waiters.calls.insert(CallId(9), queue);
-        assert!(
-            waiters.send_event(CallId(9), Ok(CallEvent::Chunk(part))),
-            "reading frees capacity"
-        );
+    fn call_is_aborted_when_its_chunk_finds_no_memory() {
+        struct ShortChunks;
+        impl ReplyMemory for ShortChunks {
+            fn hold(&self, chunk: Bytes) -> Option<Bytes> {
+                (chunk.len() <= 4).then_some(chunk)
+            }
+        }
+        let (mut waiters, queue) = (Waiters::<SimRuntime>::default(), Queue::new(CALL_EVENTS_MAX));
+        let memory = Some(Box::new(ShortChunks) as Box<dyn ReplyMemory>);
+        waiters.calls.insert(CallId(1), Caller { queue: queue.clone(), memory });
+
+        assert!(waiters.send_event(CallId(1), Ok(CallEvent::Chunk("fits".into()))));
+        assert!(!waiters.send_event(CallId(1), Ok(CallEvent::Chunk("too long".into()))));
+
+        assert!(matches!(queue.try_pop(), Some(Ok(CallEvent::Chunk(chunk))) if chunk == "fits"));
+        assert!(matches!(queue.try_pop(), Some(Err(RequestError::Timeout(_)))));
+        assert!(waiters.calls.is_empty());
     }
 }

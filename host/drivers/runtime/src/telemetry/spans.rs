@@ -58,12 +58,10 @@ pub(crate) fn on_call_event(
     });
 }
 
-/// Sends a request, and records its spans if it submits tasks or sends a message. `peers_trace`
-/// says whether a frame may carry a parent span.
+/// Sends a request, and records its spans if it submits tasks or sends a message.
 pub(crate) fn request(
     tracer: &Arc<dyn Tracer>,
     mut request: Request,
-    peers_trace: impl FnOnce() -> bool,
     send: impl FnOnce(Request) -> ReplyFuture<Response>,
 ) -> ReplyFuture<Response> {
     if let Request::Submit(batch) = &request {
@@ -89,7 +87,7 @@ pub(crate) fn request(
         let span = Span::new(ids, parent, SpanKind::Client, name);
         span.text("quorate.namespace", &envelope.namespace).text(key, to)
     });
-    envelope.parent = span.as_ref().map(ActiveSpan::id).filter(|_id| peers_trace());
+    envelope.parent = span.as_ref().map(ActiveSpan::id);
     let response = send(request);
     let Some(span) = span else { return response };
     Box::pin(async move {

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use quorate_ledger::{Backlog, Command, ShardCommand};
-use quorate_types::{Faults, Index, ShardLayout, Submission, TaskDefinition};
+use quorate_types::{Faults, Index, ShardLayout, Submission, TaskSpec};
 
 use super::queue_labels::NAMED_MAX;
 use super::*;
@@ -11,8 +11,8 @@ const NOW: Time = Time(1_000_000);
 /// Lets a node that started at `started` apply a submission at `NOW`, and renders its metrics.
 fn page_after_submission(started: Time) -> String {
     let (telemetry, mut ledger) = (Telemetry::default(), Ledger::new(&Faults::none()));
-    let spec = TaskDefinition { capabilities: vec!["a".to_owned()], ..TaskDefinition::default() };
-    let command = Command::from(ShardCommand::Submit(vec![Submission::new(spec, (1, 1, 1))]));
+    let spec = TaskSpec { capabilities: vec!["a".to_owned()], ..TaskSpec::default() };
+    let command = Command::from(ShardCommand::submit(vec![Submission::new(spec, (1, 1, 1))]));
     let applied = ledger.apply(Index(1), &command.encode(NOW)).expect("a valid entry");
     telemetry.on_applied(GroupId::SYSTEM, &applied.events, &ledger, started);
     let (mut views, mut page) = (Views::new(ShardLayout::ONE), Page::default());

@@ -1,6 +1,6 @@
 //! The worker's end of a stream. All progress is in the stream's fields, so a read can be cancelled.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::marker::PhantomData;
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use openraft_rt::{AsyncRuntime, Instant};
 use quorate_types::compaction::Compaction;
 use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
 use quorate_types::kv::{Changes, KvWatch};
-use quorate_types::service::{BorrowedFuture, Source};
+use quorate_types::service::{BlobAccess, BorrowedFuture, Source};
 use quorate_types::{Event, EventRevision, Network, NodeId, RequestError, SendError, TaskId, cbor};
 
 use super::message::{Message, Open};
@@ -72,6 +72,18 @@ impl<RT: AsyncRuntime, W: Network> Client<RT, W> {
             if let Message::Compacted(result) = message { vec![result] } else { Vec::new() }
         });
         results.next().await.unwrap_or_else(|| Err(no_server()))
+    }
+
+    /// Has a server check or record a use of blobs. If that server is lost, the next one does.
+    pub(crate) async fn access_blobs(
+        self,
+        namespaces: BTreeSet<String>,
+        access: BlobAccess,
+        deadline_ms: u64,
+    ) -> Result<(), RequestError> {
+        let open = Open::Blobs { namespaces, access, deadline_ms };
+        let mut errors = self.stream::<()>(open, |_message| Vec::new());
+        errors.next().await.unwrap_or(Ok(()))
     }
 
     fn stream<T: Send + 'static>(self, open: Open, unpack: fn(Message) -> Vec<T>) -> Items<T> {

@@ -1,6 +1,6 @@
 //! The requests that open a stream, and the messages that a stream carries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_types::compaction::Compaction;
@@ -10,6 +10,7 @@ use quorate_types::council::{
 use quorate_types::kv::{Changes, KvWatch};
 use quorate_types::restriction::Restriction;
 use quorate_types::revision::EventPosition;
+use quorate_types::service::BlobAccess;
 use quorate_types::{
     AgentId, Event, EventKind, EventRevision, GroupId, Incarnation, NodeId, Payload, PolicyEpoch,
     RequestError, TaskId, TaskState, Token,
@@ -41,13 +42,20 @@ pub(super) enum Open {
         request: CouncilRequest,
         deadline_ms: u64,
     },
+    /// A question about blobs, whose answer is the end of the stream.
+    Blobs {
+        namespaces: BTreeSet<String>,
+        access: BlobAccess,
+        deadline_ms: u64,
+    },
 }
 
 impl Open {
-    /// Checks the stream against a worker's restriction. Events are filtered instead.
+    /// Checks the stream against a worker's restriction. Events and the namespaces of a question
+    /// about blobs are filtered instead.
     pub(super) fn check(&self, restriction: &Restriction) -> Result<(), String> {
         match self {
-            Self::Events { .. } => Ok(()),
+            Self::Events { .. } | Self::Blobs { .. } => Ok(()),
             Self::Keys(watch) => restriction.permits_namespace(&watch.namespace),
             Self::Backup { .. } => Err("a backup needs the role admin".to_owned()),
             Self::Compact => Err("a compaction needs the role admin".to_owned()),

@@ -50,6 +50,7 @@ enum Producer {
     Backup(Items<Bytes>),
     Council(ReplyFuture<Result<CouncilReply, RequestError>>),
     Compact(ReplyFuture<Result<Compaction, RequestError>>),
+    Blobs(ReplyFuture<Result<(), RequestError>>),
     /// Only the end of the stream is left.
     Ended(Option<RequestError>),
 }
@@ -88,6 +89,10 @@ impl Producer {
             }
             Open::Backup { blobs } => (Self::Backup(service.backup(blobs)), None),
             Open::Compact => (Self::Compact(service.compact()), None),
+            Open::Blobs { mut namespaces, access, deadline_ms } => {
+                namespaces.retain(|name| restriction.as_ref().is_none_or(|it| it.allows(name)));
+                (Self::Blobs(service.access_blobs(&namespaces, access, deadline_ms)), None)
+            }
             Open::Council { request, deadline_ms } => {
                 (Self::Council(service.council(request, deadline_ms)), None)
             }
@@ -99,6 +104,7 @@ impl Producer {
             Self::Keys(source) => return message(source.next().await, Message::Changes),
             Self::Backup(source) => return message(source.next().await, Message::Chunk),
             Self::Ended(error) => return Message::End(error.take()),
+            Self::Blobs(reply) => (Message::End(reply.await.err()), None),
             Self::Compact(reply) => (message(Some(reply.await), Message::Compacted), None),
             Self::Council(reply) => {
                 (message(Some(reply.await), |reply| Message::Council(reply.into())), None)

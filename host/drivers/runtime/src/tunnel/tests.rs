@@ -280,6 +280,11 @@ fn frames_match_frozen_samples() {
         "keys" => Keys(key_watch()),
         "backup" => Backup { blobs: true },
         "compact" => Compact,
+        "blobs" => Blobs {
+            namespaces: ["shop".to_owned()].into(),
+            access: quorate_types::service::BlobAccess::Read(quorate_types::Digest([0xd1; 32])),
+            deadline_ms: 500,
+        },
         "council" => Council { request: CouncilRequest::Decide(proposal()), deadline_ms: 500 },
     );
     let mut frames = variants!(Frame;

@@ -9,10 +9,12 @@ use quorate_types::council::{
     CouncilReply, CouncilRequest, Decided, Decisions, Proposal, TOPIC_BYTES_MAX,
 };
 use quorate_types::error::check_size;
+use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
+use quorate_types::recovery::TaskSelector;
 use quorate_types::service::Consistency;
 use quorate_types::service::op::{self, unexpected_reply};
 use quorate_types::swarm::{Recipients, SwarmChange};
-use quorate_types::task_info::TaskInfo;
+use quorate_types::view::TaskView;
 use quorate_types::{EventKind, Payload, Request, RequestError, Submission, TaskId};
 use quorate_wasm::agent::Redactor;
 use quorate_wasm::agent::actions::{Action, ActionsEnv, HeldLock};
@@ -37,7 +39,7 @@ const LOCKS_MAX: usize = 256;
 /// The limits on an agent's actions, which all of its instances share.
 #[derive(Clone)]
 pub(crate) struct ActionLimits {
-    /// False for a deployment that has the grant `council` only by default. The council serves the
+    /// False for an agent that has the grant `council` only by default. The council serves the
     /// whole cluster, so the API lets only a token for all namespaces name that grant.
     pub(crate) may_use_council: bool,
     messages: Arc<Semaphore>,
@@ -62,7 +64,7 @@ fn scoped_topic(namespace: &str, topic: &str) -> String {
 
 impl AgentEnvironment {
     /// Reads a task. One of another namespace gives the same error as one that does not exist.
-    pub(super) async fn own_task(&self, id: TaskId) -> Result<TaskInfo, RequestError> {
+    pub(super) async fn own_task(&self, id: TaskId) -> Result<TaskView, RequestError> {
         let request = op::task(id, Consistency::Linearizable);
         match self.shared_env.service()?.send(request, REQUEST_TIMEOUT_MS).await {
             Ok((task, _stale)) if task.spec.namespace == self.namespace => Ok(task),
@@ -74,7 +76,7 @@ impl AgentEnvironment {
     }
 
     /// Waits until a task has finished. Subscribes before each read, so that no change is missed.
-    async fn finished_task(&self, id: TaskId) -> Result<TaskInfo, RequestError> {
+    async fn finished_task(&self, id: TaskId) -> Result<TaskView, RequestError> {
         loop {
             let mut events = self.shared_env.service()?.task_events(&[id].into());
             events.opened().await;
@@ -107,8 +109,8 @@ impl AgentEnvironment {
         timeout_ms: u64,
     ) -> Result<CouncilReply, RequestError> {
         if !self.action_limits.may_use_council {
-            let reason = "a deployment must name the grant `council` to use it; deploy the agent \
-                          with `--grant council` beside its other grants";
+            let reason = "an agent must name the grant `council` to use it; deploy it with `--grant \
+                          council` beside its other grants, or list it in its config's `grants`";
             return Err(RequestError::Denied(reason.to_owned()));
         }
         self.shared_env.service()?.council(request, timeout_ms).await
@@ -122,6 +124,8 @@ impl ActionsEnv for AgentEnvironment {
         Box::pin(async move {
             // The ledger checks this too, but only after an oversized spec has entered the log.
             quorate_ledger::check_task(&submission.spec)?;
+            self.screen(vec![submission.spec.input.clone()]).await?;
+
             let service = self.shared_env.service()?;
             if let Payload::Blob { digest, size } = submission.spec.input {
                 let got = service.retain_blob(digest, REQUEST_TIMEOUT_MS).await?;
@@ -139,7 +143,7 @@ impl ActionsEnv for AgentEnvironment {
         })
     }
 
-    fn task(&self, id: TaskId, wait_ms: u64) -> Action<'_, TaskInfo> {
+    fn task(&self, id: TaskId, wait_ms: u64) -> Action<'_, TaskView> {
         Box::pin(async move {
             let until = Instant::now() + Duration::from_millis(wait_ms);
             if wait_ms > 0
@@ -154,7 +158,13 @@ impl ActionsEnv for AgentEnvironment {
     fn cancel(&self, id: TaskId) -> Action<'_, ()> {
         Box::pin(async move {
             self.own_task(id).await?;
-            self.commit(Request::Cancel(id)).await
+            let service = self.shared_env.service()?;
+            if service.feature_level() < FEATURE_LEVEL_SAFE_RUNS {
+                return self.commit(Request::Cancel(id)).await;
+            }
+
+            let cancel = op::cancel_and_compensate(TaskSelector::Id(id));
+            service.send(cancel, REQUEST_TIMEOUT_MS).await.map(drop)
         })
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
 use quorate_types::progress::Progress;
 use quorate_types::run::Pause;
 use quorate_types::service::{
@@ -11,7 +12,7 @@ use quorate_types::session::StatePage;
 use quorate_types::task_event::EventsPublished;
 use quorate_types::worker::{Deferral, WorkerRequest};
 use quorate_types::workflow::{JournalPage, JournalWrite, JournalWritten, Signal};
-use quorate_types::{Request, RequestError, TaskDefinition, TaskId, Token};
+use quorate_types::{Request, RequestError, TaskId, TaskSpec, Token};
 use quorate_wasm::agent::actions::Action;
 use quorate_wasm::agent::workflow::JournalEnv;
 
@@ -22,7 +23,7 @@ use super::actions::REQUEST_TIMEOUT_MS;
 const RETRY_PAUSE_MS: u64 = 100;
 
 /// Repeats a request until the cluster answers it. The end of the work drops the future.
-async fn persist<T, F>(request: impl Fn() -> F) -> Result<T, RequestError>
+pub(super) async fn persist<T, F>(request: impl Fn() -> F) -> Result<T, RequestError>
 where
     F: Future<Output = Result<T, RequestError>>,
 {
@@ -37,11 +38,11 @@ where
 }
 
 impl JournalEnv for AgentEnvironment {
-    fn spec(&self, task: TaskId) -> Action<'_, TaskDefinition> {
+    fn spec(&self, task: TaskId) -> Action<'_, TaskSpec> {
         Box::pin(async move { Ok(persist(|| self.own_task(task)).await?.spec) })
     }
 
-    fn check_child(&self, spec: &TaskDefinition) -> Result<(), RequestError> {
+    fn check_child(&self, spec: &TaskSpec) -> Result<(), RequestError> {
         quorate_ledger::check_task(spec)
     }
 
@@ -54,6 +55,7 @@ impl JournalEnv for AgentEnvironment {
 
     fn write(&self, write: JournalWrite) -> Action<'_, JournalWritten> {
         Box::pin(async move {
+            self.screen_write(&write).await?;
             loop {
                 let request = op::write_journal(write.clone());
                 let sent =
@@ -107,6 +109,10 @@ impl JournalEnv for AgentEnvironment {
         Box::pin(persist(move || self.commit(request.clone())))
     }
 
+    fn has_safe_defaults(&self) -> bool {
+        self.shared_env.service().is_ok_and(|node| node.feature_level() >= FEATURE_LEVEL_SAFE_RUNS)
+    }
+
     fn is_stopping(&self) -> bool {
         self.shared_env.service().is_ok_and(|service| service.phase() == NodePhase::Stopping)
     }
@@ -114,6 +120,7 @@ impl JournalEnv for AgentEnvironment {
     fn signal(&self, signal: Signal) -> Action<'_, ()> {
         Box::pin(async move {
             persist(|| self.own_task(signal.task)).await?;
+            persist(|| self.screen(vec![signal.value.clone()])).await?;
             let request = Request::Workflow(WorkflowRequest::Signal(signal));
             persist(|| self.commit(request.clone())).await
         })

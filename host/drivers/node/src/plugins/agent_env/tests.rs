@@ -3,9 +3,7 @@
 use quorate_types::council::{CouncilReply, CouncilRequest, Proposal};
 use quorate_types::kv::{Changes, KvWatch};
 use quorate_types::service::Source;
-use quorate_types::{
-    Event, EventRevision, Reply, Request, ShardLayout, Submission, TaskDefinition,
-};
+use quorate_types::{Event, EventRevision, Reply, Request, ShardLayout, Submission, TaskSpec};
 use quorate_wasm::agent::actions::ActionsEnv as _;
 
 use super::*;
@@ -98,7 +96,7 @@ fn agent_on(service: &Arc<dyn NodeService>) -> AgentEnvironment {
 fn submission(key: Option<&str>) -> Submission {
     let capabilities = vec!["charge".to_owned()];
     let idempotency_key = key.map(str::to_owned);
-    let spec = TaskDefinition { capabilities, idempotency_key, ..TaskDefinition::default() };
+    let spec = TaskSpec { capabilities, idempotency_key, ..TaskSpec::default() };
     Submission { spec, nonce: Default::default(), counts_lost: false, delay_ms: 0 }
 }
 

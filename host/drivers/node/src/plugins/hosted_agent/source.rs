@@ -90,6 +90,12 @@ impl HostedAgent {
         }
     }
 
+    /// Makes [`Self::drain`] also reach the attempts that began under a replica's earlier settings.
+    pub(crate) fn succeeding(mut self, replaced: &Self) -> Self {
+        self.env.is_stopping = Arc::clone(&replaced.env.is_stopping);
+        self
+    }
+
     /// Asks the running workflows to hand themselves over.
     pub(crate) fn drain(&self) {
         self.env.is_stopping.store(true, Ordering::Relaxed);

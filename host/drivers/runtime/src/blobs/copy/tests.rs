@@ -37,17 +37,6 @@ fn small_blobs_share_requests_and_survive_a_power_cut() {
 }
 
 #[test]
-fn earlier_release_is_sent_only_frames_that_it_knows() {
-    run(async |fixture| {
-        let digests = fill(&fixture).await;
-        fixture.make_legacy(PEER);
-        let asked = [&digests[..], &[Digest::of(b"a checksum")]].concat();
-        let copied = fixture.node(READER).copy_from(PEER, &asked).await.expect("copied");
-        assert_eq!(copied, digests);
-    });
-}
-
-#[test]
 fn corrupt_copy_is_not_passed_on() {
     run(async |fixture| {
         let digest = fixture.store_local(&[PEER], &"some content".into()).await;

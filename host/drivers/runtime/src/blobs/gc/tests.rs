@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_sim_runtime::SimRuntime;
-use quorate_storage::{Blobs, MemoryDisk, VerifiedBlob};
+use quorate_storage::{Blobs, MemoryDisk};
 use quorate_types::{Lane, NodeId, SendError};
 
 use super::*;
@@ -28,7 +28,7 @@ fn alone(scenario: impl AsyncFnOnce(Exchange)) {
 }
 
 async fn put(exchange: &Exchange, text: &'static str) -> Digest {
-    let blob = VerifiedBlob::new(Bytes::from_static(text.as_bytes())).await.expect("small");
+    let blob = exchange.0.store.hash(Bytes::from_static(text.as_bytes())).await.expect("small");
     exchange.store_local(&blob).await.expect("stored");
     blob.digest()
 }

@@ -128,3 +128,67 @@ fn mention_in_an_output_accounts_only_for_the_first_upload() {
         assert!(server.is_pending());
     });
 }
+
+impl Server {
+    /// Learns from a server that has counted the references up to an entry.
+    fn compare_with(&mut self, other: &Self, counted: u64) {
+        let own = [(BLOB, self.0.uploads(&BLOB))].into();
+        let Comparison { used, settled, .. } = other.0.compare(&own, vec![Index(counted)]);
+        let stamp = UploadStamp { time: Time(0), positions: settled.positions };
+        for upload in settled.uploads {
+            self.0.stamp(BLOB, upload, &stamp);
+        }
+        self.0.remove_if_among(BLOB, &used);
+    }
+}
+
+#[test]
+fn missed_references_count_once_another_server_has_one_for_every_upload() {
+    run(|mut server| {
+        let mut other = Server::default();
+        other.upload(1, 10);
+        other.refer(11);
+        server.upload(1, 10);
+        server.upload(2, 11);
+
+        server.compare_with(&other, 11);
+        assert_eq!(server.0.uploads(&BLOB), [1, 2]);
+
+        other.upload(2, 11);
+        other.refer(12);
+        server.compare_with(&other, 12);
+        assert!(!server.is_pending());
+        assert_eq!(server.0.take_obsolete().len(), 2);
+    });
+}
+
+#[test]
+fn copied_mark_counts_only_the_references_that_its_source_has_not() {
+    run(|mut server| {
+        let mut source = Server::default();
+        source.upload(1, 10);
+        source.refer(11);
+        source.upload(2, 10);
+
+        server.offer(2);
+        server.compare_with(&source, 11);
+        server.refer(11);
+        assert!(server.is_pending());
+        server.refer(12);
+        assert!(!server.is_pending());
+    });
+}
+
+#[test]
+fn server_that_lacks_a_mark_learns_of_no_settled_upload() {
+    run(|mut server| {
+        let mut source = Server::default();
+        source.upload(1, 10);
+        source.upload(2, 10);
+
+        server.offer(2);
+        server.compare_with(&source, 10);
+        server.refer(11);
+        assert!(server.is_pending());
+    });
+}

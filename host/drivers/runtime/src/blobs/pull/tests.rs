@@ -10,7 +10,6 @@ use quorate_types::limits::BLOB_CHUNK_BYTES;
 use quorate_types::{Lane, SendError, cbor};
 
 use super::*;
-use crate::blobs::frame::PROBE;
 
 type LinkedExchange = BlobExchange<SimRuntime, MemoryDisk, Endpoint>;
 
@@ -20,8 +19,6 @@ struct Links {
     /// Chunks that each node may still send; unlimited if absent.
     left: BTreeMap<NodeId, u32>,
     parts: BTreeMap<NodeId, u32>,
-    /// The nodes that act as an earlier release: they know neither the probe nor the later frames.
-    legacy: BTreeSet<NodeId>,
     frames: usize,
     disks: BTreeMap<NodeId, MemoryDisk>,
 }
@@ -33,15 +30,10 @@ pub(in crate::blobs) struct Endpoint {
 }
 
 impl Network for Endpoint {
-    fn send(&self, to: NodeId, _lane: Lane, mut frame: Bytes) -> Result<(), SendError> {
+    fn send(&self, to: NodeId, _lane: Lane, frame: Bytes) -> Result<(), SendError> {
         let mut links = self.links.lock();
         let (_version, decoded) = cbor::decode::<(u16, Frame)>(&frame, 1 << 20).expect("a frame");
         links.frames += 1;
-        if links.legacy.contains(&to) {
-            let Frame::Get { id, digest, offset } = decoded else { panic!("{decoded:?} is new") };
-            let offset = if offset == PROBE { SIZE_ONLY } else { offset };
-            frame = cbor::encode(&(1_u16, Frame::Get { id, digest, offset })).into();
-        }
         if matches!(decoded, Frame::Part { .. }) {
             if let Some(left) = links.left.get_mut(&self.node) {
                 let Some(fewer) = left.checked_sub(1) else { return Ok(()) };
@@ -87,15 +79,11 @@ impl BlobNodes {
     }
 
     pub(in crate::blobs) async fn store_local(&self, nodes: &[NodeId], content: &Bytes) -> Digest {
-        let blob = VerifiedBlob::new(content.clone()).await.expect("within the limit");
+        let blob = self.node(READER).0.store.hash(content.clone()).await.expect("within the limit");
         for node in nodes {
             self.node(*node).store_local(&blob).await.expect("stored");
         }
         blob.digest()
-    }
-
-    pub(in crate::blobs) fn make_legacy(&self, node: NodeId) {
-        self.0.lock().legacy.insert(node);
     }
 
     pub(in crate::blobs) fn frames(&self) -> usize {

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
 use quorate_ledger::Ledger;
-use quorate_types::feature_level::FEATURE_LEVEL_BLOBS;
 use quorate_types::{Digest, Disk, Network, RequestError};
 
 use crate::blobs::{BlobExchange, mentions_in};
@@ -15,22 +14,21 @@ use crate::blobs::{BlobExchange, mentions_in};
 pub(super) struct AttachmentSearch {
     containers: BTreeSet<Digest>,
     packs: BTreeSet<Digest>,
+    /// The attachments that the log records. One without a copy is written as absent.
+    recorded: BTreeSet<Digest>,
     /// The blobs that the backup has written or will write.
     included: BTreeSet<Digest>,
-    /// Whether every server can list its blobs.
-    can_list: bool,
     /// The cluster's blobs, once a mention has needed them.
     stored: Option<BTreeSet<Digest>>,
 }
 
 impl AttachmentSearch {
-    /// The first ledger is that of the system group.
     pub(super) fn new(ledgers: &[&Ledger], included: BTreeSet<Digest>) -> Self {
         Self {
             containers: ledgers.iter().flat_map(|ledger| ledger.containers()).collect(),
             packs: ledgers.iter().flat_map(|ledger| ledger.packs()).collect(),
+            recorded: ledgers.iter().flat_map(|ledger| ledger.attachments()).collect(),
             included,
-            can_list: ledgers.first().is_some_and(|it| it.feature_level() >= FEATURE_LEVEL_BLOBS),
             stored: None,
         }
     }
@@ -61,13 +59,11 @@ impl AttachmentSearch {
             return Ok(mentions);
         }
 
-        if self.can_list && self.stored.is_none() {
-            self.stored = Some(blobs.list_acknowledged().await?);
-        }
-        match &self.stored {
-            Some(stored) => mentions.retain(|digest| stored.contains(digest)),
-            None => mentions = blobs.existing(mentions).await,
-        }
+        let stored = match &self.stored {
+            Some(stored) => stored,
+            None => self.stored.insert(blobs.list_acknowledged().await?),
+        };
+        mentions.retain(|digest| stored.contains(digest) || self.recorded.contains(digest));
 
         self.included.extend(&mentions);
         Ok(mentions)

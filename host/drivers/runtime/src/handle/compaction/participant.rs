@@ -12,7 +12,7 @@ use quorate_kernel::io::Input;
 use quorate_storage::{BlobError, EraseError};
 use quorate_types::{Digest, Disk, Index, Network, RequestError};
 
-use super::{Handle, current_references};
+use super::{Handle, POLL_INTERVAL, REQUEST_MS, current_references};
 use crate::blobs::{Step, StepStatus, Sweep};
 use crate::queue::Queue;
 
@@ -143,6 +143,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Participant<RT, D, W> {
         gate.finish(StepStatus::Done).await;
 
         futures::future::join(self.handle.blobs().await_holds(), RT::sleep(DRAIN_TIME_MIN)).await;
+        // By now, every server has counted the references of the deleted records.
+        self.handle.blobs().compare_marks().await;
         gate.finish(StepStatus::Done).await;
 
         let erased = async { self.erase(selection?).await }.await;
@@ -159,14 +161,27 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Participant<RT, D, W> {
         if !self.handle.groups().is_worker() {
             // This removes the marks of used attachments, before any node asks for them.
             self.handle.blobs().step_attachments().await?;
+            self.handle.forget_attachments(&state, &(Digest([0; 32])..=Digest([u8::MAX; 32])));
         }
         Ok(Selection { blobs: self.sweep.select(&state).await?, entries, events })
+    }
+
+    /// The voters cannot be asked during an election, so this outlasts one.
+    async fn spare_pending(&self) -> Result<(), StepError> {
+        let deadline = RT::Instant::now() + Duration::from_millis(REQUEST_MS);
+        while self.sweep.spare_pending().await.is_none() {
+            if RT::Instant::now() >= deadline {
+                return Err(StepError::NoMajority);
+            }
+            RT::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     async fn erase(&self, selection: Selection) -> Result<StepStatus, StepError> {
         let groups = self.handle.groups();
         if !groups.is_worker() {
-            self.sweep.spare_pending().await.ok_or(StepError::NoMajority)?;
+            self.spare_pending().await?;
         }
         let state = current_references(&self.handle).await?;
         let swept = self.sweep.delete(&selection.blobs, &state).await?;

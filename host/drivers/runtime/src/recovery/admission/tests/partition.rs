@@ -33,7 +33,7 @@ fn listing(last: u64, members: &[u64]) -> Arc<Ledger> {
         members,
         max_node_id: NodeId(3),
         reason: String::new(),
-        feature_level: 26,
+        feature_level: 28,
     };
     let ledger = Ledger::for_group(ShardLayout::default(), GroupId::SYSTEM, &Faults::none());
     Arc::new(ledger.reset_generation(Index(last), &reset))
