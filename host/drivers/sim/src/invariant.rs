@@ -82,7 +82,7 @@ pub enum Invariant {
     WorkflowResult,
     /// A workflow whose state exceeds a cap waits without a failure, and completes once there is space.
     BackPressure,
-    /// A run that pauses on failure stays with its version, outlasts its failures, and keeps its saves.
+    /// A run gets a version that can continue it, outlasts its failures, compensates, and keeps its saves.
     NeverAbandoned,
     /// A session's turns run one at a time, in the order in which they become due.
     TurnOrder,

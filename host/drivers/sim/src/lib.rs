@@ -48,17 +48,18 @@ pub use scenarios::back_pressure::run_capped_workflow;
 pub use scenarios::blobs::run_blob_churn;
 pub use scenarios::failover::{Failover, LeaderExit, run_failover};
 pub use scenarios::growth::run_growth;
+pub use scenarios::initial_raise::{run_leader_loss_before_raise, run_raise_with_lost_server};
 pub use scenarios::machines::{run_full_disk, run_hung_disk, run_wrong_clocks};
 pub use scenarios::ordering::{run_backlog, run_transfers};
 pub use scenarios::partition::{
     LEADERLESS_MAX, Partition, PartitionReport, PartitionScenario, idle_elections, run_partition,
 };
-pub use scenarios::paused_runs::run_paused_turn;
+pub use scenarios::paused_runs::{run_cancelled_turn, run_paused_turn};
 pub use scenarios::restarts::run_restarts;
 pub use scenarios::rogue_worker::run_rogue_worker;
 pub use scenarios::rolling_upgrade::{UpgradeReport, run_rolling_upgrade};
 pub use scenarios::task_keys::run_key_races;
 pub use stats::{
-    ARCHIVE_COUNTER, COLD_COUNTER, COMPACTION_COUNTERS, QUOTA_COUNTER, RARE_COUNTERS,
+    ARCHIVE_COUNTER, COLD_COUNTERS, COMPACTION_COUNTERS, QUOTA_COUNTER, RARE_COUNTERS,
     SESSION_COUNTERS, Stats, WORKER_COUNTERS, WORKFLOW_COUNTERS,
 };

@@ -48,7 +48,7 @@ pub const QUOTA_COUNTER: &str = "leases under quotas";
 pub const ARCHIVE_COUNTER: &str = "reads of archived tasks";
 
 /// The name of the counter that only seeds with sessions, and an archive or compactions, raise.
-pub const COLD_COUNTER: &str = "turns of sessions on disk";
+pub const COLD_COUNTERS: [&str; 2] = ["turns of sessions on disk", "turns that read from disk"];
 
 /// The names of the counters that only seeds with compactions raise.
 pub const COMPACTION_COUNTERS: [&str; 3] =
@@ -186,7 +186,9 @@ counters! {
         /// Archived tasks that were read and compared with their records at completion.
         archive_reads: ARCHIVE_COUNTER,
         /// Turns that arrived while their session's state was on disk.
-        cold_turns: COLD_COUNTER,
+        cold_turns: COLD_COUNTERS[0],
+        /// Turns that read a history which stayed on disk.
+        cold_reads: COLD_COUNTERS[1],
         /// Deleted markers that all disks were searched for, summed over the complete compactions.
         markers_searched: COMPACTION_COUNTERS[0],
         /// Copies of blobs that complete compactions deleted.

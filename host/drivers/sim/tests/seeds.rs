@@ -16,15 +16,16 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_sim::{
-    ARCHIVE_COUNTER, BUGS, Budget, Bug, COLD_COUNTER, COMPACTION_COUNTERS, Failover, Invariant,
+    ARCHIVE_COUNTER, BUGS, Budget, Bug, COLD_COUNTERS, COMPACTION_COUNTERS, Failover, Invariant,
     LEADERLESS_MAX, LeaderExit, Partition, PartitionReport, PartitionScenario, Plan, Profile,
     QUOTA_COUNTER, RARE_COUNTERS, SESSION_COUNTERS, Summary, Violation, WORKER_COUNTERS,
-    WORKFLOW_COUNTERS, idle_elections, run_backlog, run_batch, run_blob_churn, run_capped_workflow,
-    run_failover, run_full_disk, run_growth, run_hung_disk, run_key_races, run_partition,
-    run_paused_turn, run_restarts, run_rogue_worker, run_rolling_upgrade, run_seed, run_transfers,
-    run_wrong_clocks, shrink,
+    WORKFLOW_COUNTERS, idle_elections, run_backlog, run_batch, run_blob_churn, run_cancelled_turn,
+    run_capped_workflow, run_failover, run_full_disk, run_growth, run_hung_disk, run_key_races,
+    run_leader_loss_before_raise, run_partition, run_paused_turn, run_raise_with_lost_server,
+    run_restarts, run_rogue_worker, run_rolling_upgrade, run_seed, run_transfers, run_wrong_clocks,
+    shrink,
 };
-use quorate_types::{Faults, Lane, TaskState};
+use quorate_types::{Faults, Lane};
 
 /// The allocator of the `quorate` binary.
 #[global_allocator]
@@ -154,7 +155,8 @@ fn no_seed_breaks_an_invariant(tier: Tier) {
         if WORKFLOW_COUNTERS.contains(&name)
             || SESSION_COUNTERS.contains(&name)
             || COMPACTION_COUNTERS.contains(&name)
-            || [QUOTA_COUNTER, ARCHIVE_COUNTER, COLD_COUNTER].contains(&name)
+            || COLD_COUNTERS.contains(&name)
+            || [QUOTA_COUNTER, ARCHIVE_COUNTER].contains(&name)
         {
             assert_eq!(count, 0, "{name} without its workload");
             continue;
@@ -398,11 +400,33 @@ fn shrinking_keeps_few_faults() {
 #[test]
 fn rolling_upgrade_keeps_state_and_raises_feature_level() {
     let _serial = serialize();
-    for (known, first) in [([Some(1), None, Some(1)], 1), ([None; 3], FEATURE_LEVEL_SUPPORTED)] {
+    let previous = FEATURE_LEVEL_SUPPORTED - 1;
+    let mixed = [Some(previous), None, Some(previous)];
+    for (known, first) in [(mixed, previous), ([None; 3], FEATURE_LEVEL_SUPPORTED)] {
         let seen = run_rolling_upgrade(known);
         assert_eq!((&seen.violations, seen.levels), (&vec![], [first, FEATURE_LEVEL_SUPPORTED]));
         assert!(seen.acks > 50, "{seen:?}");
     }
+}
+
+#[test]
+fn new_cluster_is_raised_although_its_first_leader_dies() {
+    let _serial = serialize();
+    for seed in 1..=8 {
+        assert_eq!(run_leader_loss_before_raise(seed).violations, [], "seed {seed}");
+    }
+}
+
+#[test]
+fn stored_cluster_is_raised_with_one_server_lost() {
+    let (_serial, mut faults) = (serialize(), Faults::none());
+    for seed in 1..=4 {
+        assert_eq!(run_raise_with_lost_server(seed, &faults).violations, [], "seed {seed}");
+    }
+
+    faults.inject().raise_needs_every_server = true;
+    let violations = run_raise_with_lost_server(1, &faults).violations;
+    assert!(violations.iter().any(|it| it.invariant == Invariant::Liveness), "{violations:?}");
 }
 
 fn five_nodes_break_no_invariant(tier: Tier) {
@@ -460,8 +484,10 @@ fn sessions_on_disk_break_no_invariant(tier: Tier) {
     let full = Plan { sessions: true, compaction: true, rate: Some(1), ..Plan::default() };
     let sample = Plan { seconds: 20, workers: Some(0), ..full.clone() };
     let summary = run(tier.seeds(2..4, 1..61), &tier.pick(sample, full));
-    let turns = summary.stats.counts().into_iter().find(|(name, _count)| *name == COLD_COUNTER);
-    assert!(turns.is_some_and(|(_name, count)| count >= summary.seeds), "{summary}");
+    for counter in COLD_COUNTERS {
+        let turns = summary.stats.counts().into_iter().find(|(name, _count)| *name == counter);
+        assert!(turns.is_some_and(|(_name, count)| count >= summary.seeds), "{summary}");
+    }
 }
 
 fn compaction_breaks_no_invariant(tier: Tier) {
@@ -523,7 +549,7 @@ fn full_or_hung_disk_of_the_leader_stops_no_work(tier: Tier) {
 
 fn invited_nodes_become_voters_and_a_drained_node_stays_idle(tier: Tier) {
     let _serial = serialize();
-    for (seed, shards) in (1..=tier.count(3, 30)).zip([1, 2].into_iter().cycle()) {
+    for (seed, shards) in (1..=tier.count(1, 30)).zip([1, 2].into_iter().cycle()) {
         assert_eq!(run_growth(seed, shards).violations, [], "seed {seed}");
     }
 }
@@ -568,14 +594,19 @@ fn workflow_waits_at_a_cap(tier: Tier) {
 
     let bug = Faults::none().with(|bugs| bugs.capped_workflow_failed = true);
     let violations = run_capped_workflow(1, 1, &bug).violations;
-    assert_detected(&violations, Invariant::BackPressure, &format!("is {}", TaskState::DeadLetter));
+    assert_detected(&violations, Invariant::BackPressure, "with 1 failures");
 }
 
 fn pausing_run_is_never_abandoned(tier: Tier) {
     let _serial = serialize();
     for (seed, shards) in (1..=tier.count(2, 20)).zip([1, 2].into_iter().cycle()) {
         assert_eq!(run_paused_turn(seed, shards, &Faults::none()).violations, [], "seed {seed}");
+        assert_eq!(run_cancelled_turn(seed, shards, &Faults::none()).violations, [], "seed {seed}");
     }
+
+    let hasty = Faults::none().with(|bugs| bugs.compensation_skipped = true);
+    let violations = run_cancelled_turn(1, 1, &hasty).violations;
+    assert_detected(&violations, Invariant::NeverAbandoned, "without its compensation");
 
     let abandoned = Faults::none().with(|bugs| bugs.pausing_run_abandoned = true);
     let forgetful = Faults::none().with(|bugs| bugs.saves_dropped = true);

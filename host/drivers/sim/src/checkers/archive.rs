@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_ledger::{ArchiveRead, Ledger, TaskRead, Views};
 use quorate_types::rng::Rng;
-use quorate_types::task_info::TaskInfo;
+use quorate_types::view::TaskView;
 use quorate_types::{
     Digest, EventKind, Reply, Request, RequestError, TaskId, TaskState, Time, Token,
 };
@@ -16,17 +16,18 @@ use crate::invariant::{Invariant, Verdict};
 /// A task as it completed.
 #[derive(Clone)]
 pub(crate) struct Completed {
-    pub(crate) task: TaskInfo,
+    pub(crate) task: TaskView,
     token: Option<Token>,
     /// The graph whose idempotency key the task holds. Only that request repeats the key.
     pub(crate) graph: Option<Request>,
 }
 
-/// A correction of the cluster's clock changes the times that a task shows. A reply has the workflow
-/// fields only from feature level 26, and the remembered task never has them.
-fn timeless(mut task: TaskInfo) -> TaskInfo {
+/// A correction of the cluster's clock changes the times that a task shows. A reply has the fields
+/// of the workflow and the run, and the remembered task does not.
+fn timeless(mut task: TaskView) -> TaskView {
     (task.created, task.finished, task.spec.not_before) = (Time::ZERO, None, None);
     task.workflow = None;
+    task.run = None;
     task
 }
 
@@ -34,7 +35,7 @@ impl Completed {
     /// Checks the answer to a linearizable read, a page or a resubmission that concerns this task.
     pub(crate) fn check(&self, answer: &Result<Reply, RequestError>) -> Verdict {
         let (id, is_this) =
-            (self.task.id, |task: &TaskInfo| timeless(task.clone()) == timeless(self.task.clone()));
+            (self.task.id, |task: &TaskView| timeless(task.clone()) == timeless(self.task.clone()));
         let is_right = match answer {
             Ok(Reply::Task(task, _stale)) => is_this(task),
             Ok(Reply::Tasks(page)) => page.tasks.first().is_some_and(is_this),

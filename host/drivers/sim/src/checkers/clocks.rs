@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_ledger::{FEATURE_LEVEL_CLOCK, Views};
+use quorate_ledger::Views;
 use quorate_types::{GroupId, NodeId};
 
 use crate::invariant::{Invariant, Verdict};
@@ -20,7 +20,7 @@ pub(crate) fn check_final(views: &Views, group: GroupId, voters: &BTreeSet<NodeI
         return Ok(());
     };
     let ahead = ledger.civil_time().since(*median);
-    if views.system().feature_level() >= FEATURE_LEVEL_CLOCK && ahead > AHEAD_MAX {
+    if ahead > AHEAD_MAX {
         return Invariant::Clock
             .violated(format!("group {group} is {ahead:?} ahead of the voters"));
     }

@@ -148,22 +148,13 @@ impl GroupChecker {
 /// Decodes the kinds of command that a checker reads.
 fn decode_checked(record: Record) -> Option<Command> {
     use CommandKind::{
-        AdoptAgents, AdoptPolicy, AdoptScopes, Assign, Batch, CorrectClock, Kv, PauseQueue,
-        SetClock,
+        AdoptAgents, AdoptPolicy, AdoptScopes, Assign, Batch, Kv, PauseQueue, SetClock,
     };
     let Ok(LogEntry::Command(entry)) = log_entry(record.payload) else { return None };
     let kind = CommandKind::of(&entry)?;
     if !matches!(
         kind,
-        Batch
-            | Assign
-            | AdoptAgents
-            | AdoptPolicy
-            | AdoptScopes
-            | PauseQueue
-            | Kv
-            | SetClock
-            | CorrectClock
+        Batch | Assign | AdoptAgents | AdoptPolicy | AdoptScopes | PauseQueue | Kv | SetClock
     ) {
         return None;
     }

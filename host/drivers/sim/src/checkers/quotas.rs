@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_ledger::Ledger;
-use quorate_types::{EventKind, GroupId, TaskDefinition, TaskId, TaskState, Time};
+use quorate_types::{EventKind, GroupId, TaskId, TaskSpec, TaskState, Time};
 
 use crate::invariant::{Invariant, Verdict};
 use crate::stats::Stats;
@@ -54,10 +54,10 @@ impl Class {
     }
 
     /// Puts a task into this class.
-    pub(crate) fn mark(self, mut spec: TaskDefinition) -> TaskDefinition {
+    pub(crate) fn mark(self, mut spec: TaskSpec) -> TaskSpec {
         spec.labels.insert(LABEL.to_owned(), self.name().to_owned());
         match self {
-            Self::Narrow | Self::Paced => TaskDefinition { queue: self.name().to_owned(), ..spec },
+            Self::Narrow | Self::Paced => TaskSpec { queue: self.name().to_owned(), ..spec },
             Self::User | Self::Account | Self::Bulk | Self::Lone => {
                 spec.with_fairness_key(self.name())
             }

@@ -29,7 +29,7 @@ pub(crate) struct Schedules {
 impl Schedules {
     /// Follows one entry. Called once per entry, in log order, before its events.
     pub(crate) fn applied(&mut self, group: GroupId, command: &Command) {
-        if let Command::SetClock(_) | Command::CorrectClock(_) = command {
+        if let Command::SetClock(_) = command {
             self.clocks.entry(group).or_default().1 = true;
         } else if let Command::Shard(ShardCommand::PauseQueue(_queue, paused)) = command.inner() {
             if *paused {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_types::session::LABEL_SESSION;
-use quorate_types::task_info::TaskInfo;
+use quorate_types::view::TaskView;
 use quorate_types::{EventKind, Index, NodeId, Payload, TaskId, TaskState, Token};
 
 use super::program::Program;
@@ -220,7 +220,7 @@ impl Tasks {
     }
 
     /// Whether a task that compares results needs one more node than the cluster has left.
-    fn lacks_node(&self, task: &TaskInfo, servers: &[NodeId]) -> bool {
+    fn lacks_node(&self, task: &TaskView, servers: &[NodeId]) -> bool {
         let has_answered = |node: &NodeId| {
             self.given_up.contains(&(task.id, *node))
                 || task.found.iter().any(|found| found.witness.node == *node)
@@ -234,7 +234,7 @@ impl Tasks {
     /// and `servers` are those that the cluster has not lost.
     pub(crate) fn end(
         &self,
-        find: impl Fn(TaskId) -> Option<TaskInfo>,
+        find: impl Fn(TaskId) -> Option<TaskView>,
         counted: u64,
         servers: &[NodeId],
     ) -> Verdict {

@@ -12,7 +12,7 @@ use quorate_dispatch::NativeSource;
 use quorate_kernel::{
     Kernel, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, MemberConfig, MemberInfo, WEIGHT_DEFAULT,
 };
-use quorate_ledger::{FEATURE_LEVEL_DRAINS, Ledger};
+use quorate_ledger::Ledger;
 use quorate_raft::{Observer, Profile, RaftOptions};
 use quorate_runtime::boot::{Admitted, Connector, OnFormerMembers, OpenedDir};
 use quorate_runtime::queue::Queue;
@@ -118,11 +118,7 @@ impl NodeIncarnation {
         self.env.world.set_stable(BTreeSet::new());
         *self.health.lock() = Health::Stopped;
         drop(self.env.handles.lock().remove(&self.id));
-        // Older binaries stop without a drain.
-        let level = self.faults.injected().feature_level_known;
-        if level.is_none_or(|level| level >= FEATURE_LEVEL_DRAINS) {
-            SimRuntime::timeout(Duration::from_millis(DRAIN_TIMEOUT_MS), drain(&handle)).await.ok();
-        }
+        SimRuntime::timeout(Duration::from_millis(DRAIN_TIMEOUT_MS), drain(&handle)).await.ok();
         handle.stop().await;
         admitted.log.close().await.map_err(|error| error_chain(&error))?;
         self.signal.close();
@@ -243,7 +239,6 @@ impl NodeIncarnation {
             supervisors: Vec::new(),
             lease_ttl: LEASE_TTL_DEFAULT,
             spans_sites: self.env.knobs.profile == Profile::Wan,
-            raise_level_on_bootstrap: true,
             balance_leaders: true,
             autopilot: quorate_kernel::Autopilot {
                 voters: self.env.knobs.auto_voters,

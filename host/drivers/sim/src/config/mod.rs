@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_kernel::ArchiveLimits;
-use quorate_ledger::{FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CLOCK};
+use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_raft::{Compaction, LogSize, Profile};
 use quorate_types::rng::Rng;
 use quorate_types::{Faults, ShardLayout};
@@ -219,13 +219,7 @@ impl Knobs {
             _three => 3,
         };
         let nodes = plan.nodes.unwrap_or(drawn);
-        let older = match side_rng.below(16) {
-            0 => Some(1),
-            // A fixed level, so that a new one does not change what a seed does.
-            1 => Some(FEATURE_LEVEL_CLOCK),
-            2 => Some(FEATURE_LEVEL_ATTESTATION),
-            _newest => None,
-        };
+        let older = (side_rng.below(16) < 3).then_some(FEATURE_LEVEL_SUPPORTED - 1);
         let wan = side_rng.bernoulli(60_000) && plan.profile.is_none();
         // Timers cost more than requests, so most KV-only seeds use the slowest profile.
         let slow = plan.store_only && side_rng.bernoulli(800_000);

@@ -235,6 +235,9 @@ async fn run(seed: u64, plan: Plan, world: World) {
         let upgrade = RollingUpgrade::new(api.clone(), cluster.clone(), rng.fork());
         SimRuntime::spawn(upgrade.roll_out())
     });
+    if knobs.older.is_some() {
+        rolling_upgrade::await_creation(&cluster).await;
+    }
     chaos.run(&planned, duration).await;
     if !world.has_violations() {
         chaos.heal();

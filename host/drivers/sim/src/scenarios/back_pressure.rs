@@ -1,15 +1,15 @@
 //! A turn records a step, and then completes with more state than its namespace's cap allows.
 
 use quorate_types::queue::ScopedName;
-use quorate_types::quota::{QuotaChange, QuotaRequest, QuotaRule};
+use quorate_types::quota::{Quota, QuotaChange, QuotaRequest};
 use quorate_types::service::{Consistency, op};
 use quorate_types::session::Effects;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::worker::{AttemptEnd, WorkerRequest};
 use quorate_types::workflow::{EntryContent, JournalWrite, NewEntry};
 use quorate_types::{
-    AgentId, Faults, Incarnation, NodeId, Payload, Reply, Request, Submission, TaskDefinition,
-    TaskId, TaskState, Token,
+    AgentId, Faults, Incarnation, NodeId, Payload, Reply, Request, Submission, TaskId, TaskSpec,
+    TaskState, Token,
 };
 
 use crate::invariant::Invariant;
@@ -34,8 +34,7 @@ async fn meet_cap(fixture: &Fixture) -> Result<(), String> {
     set_cap(fixture, 128).await?;
     let agent = external_spec("capped", NODE, &[CAPABILITY], 1);
     let worker = send(fixture, NODE, op::register(agent)).await?;
-    let spec =
-        TaskDefinition { capabilities: vec![CAPABILITY.to_owned()], ..TaskDefinition::default() };
+    let spec = TaskSpec { capabilities: vec![CAPABILITY.to_owned()], ..TaskSpec::default() };
     let task = submit(fixture, NODE, Submission::new(spec.in_session("chat"), (0, 0, 0))).await?;
 
     let token = lease(fixture, worker).await?;
@@ -50,7 +49,7 @@ async fn meet_cap(fixture: &Fixture) -> Result<(), String> {
 }
 
 async fn set_cap(fixture: &Fixture, bytes: u64) -> Result<(), String> {
-    let mut quota = QuotaRule::default();
+    let mut quota = Quota::default();
     quota.stored.key_bytes = Some(bytes);
 
     let id = ScopedName::new(NAMESPACE_DEFAULT, "cap");

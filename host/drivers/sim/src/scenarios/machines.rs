@@ -8,10 +8,10 @@ use quorate_ledger::ClockOffset;
 use quorate_raft::Profile;
 use quorate_types::rng::Rng;
 use quorate_types::service::Consistency;
-use quorate_types::task_info::TaskInfo;
+use quorate_types::view::TaskView;
 use quorate_types::{
     GroupId, NodeId, NodeService as _, Payload, Reply, Request, RequestError, ShardLayout,
-    Submission, TaskDefinition, TaskId, TaskState, Time,
+    Submission, TaskId, TaskSpec, TaskState, Time,
 };
 
 use crate::cluster::node::CAPABILITY;
@@ -78,8 +78,7 @@ pub fn run_wrong_clocks(seed: u64, shards: u16) -> Outcome {
 async fn expect_time(fixture: &Fixture, error: ClockOffset) -> Verdict {
     for node in NODES {
         let now = error.apply(runtime::wall(TRUTH));
-        let spec =
-            TaskDefinition { deadline: Some(now + Duration::from_secs(60)), ..spec("none", 8) };
+        let spec = TaskSpec { deadline: Some(now + Duration::from_secs(60)), ..spec("none", 8) };
         let task = async { read(fixture, node, submit(fixture, node, spec).await?).await };
         let created = task.await.map_err(failed)?.created;
         if created.since(now).max(now.since(created)) > ERROR_MAX {
@@ -151,9 +150,9 @@ async fn expect_completion(fixture: &Fixture, node: NodeId) -> Verdict {
     Invariant::Liveness.violated(format!("no task finished at {node} in {RESUME_MAX:?}: {last}"))
 }
 
-fn spec(capability: &str, bytes: usize) -> TaskDefinition {
+fn spec(capability: &str, bytes: usize) -> TaskSpec {
     let input = Payload::Inline(Bytes::from(vec![b'.'; bytes]));
-    TaskDefinition { capabilities: vec![capability.to_owned()], input, ..TaskDefinition::default() }
+    TaskSpec { capabilities: vec![capability.to_owned()], input, ..TaskSpec::default() }
 }
 
 fn failed(error: RequestError) -> CheckError {
@@ -168,11 +167,7 @@ async fn request(fixture: &Fixture, node: NodeId, request: Request) -> Result<Re
         .unwrap_or_else(|_ended| Err(stopped()))
 }
 
-async fn submit(
-    fixture: &Fixture,
-    node: NodeId,
-    spec: TaskDefinition,
-) -> Result<TaskId, RequestError> {
+async fn submit(fixture: &Fixture, node: NodeId, spec: TaskSpec) -> Result<TaskId, RequestError> {
     let nonce = (node.0, 0, runtime::wall(TRUTH).0);
     let submissions = Request::Submit(vec![Submission::new(spec, nonce)]);
     let reply = request(fixture, node, submissions).await?;
@@ -180,7 +175,7 @@ async fn submit(
     Ok(each.remove(0)?.id)
 }
 
-async fn read(fixture: &Fixture, node: NodeId, id: TaskId) -> Result<TaskInfo, RequestError> {
+async fn read(fixture: &Fixture, node: NodeId, id: TaskId) -> Result<TaskView, RequestError> {
     let reply = request(fixture, node, Request::Task(id, Consistency::Linearizable)).await?;
     let Reply::Task(task, _stale) = reply else { unreachable!("{reply:?} answers a read") };
     Ok(*task)

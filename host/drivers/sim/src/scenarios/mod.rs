@@ -4,6 +4,7 @@ pub(crate) mod back_pressure;
 pub(crate) mod blobs;
 pub(crate) mod failover;
 pub(crate) mod growth;
+pub(crate) mod initial_raise;
 pub(crate) mod machines;
 pub(crate) mod ordering;
 pub(crate) mod partition;
@@ -60,6 +61,19 @@ impl Fixture {
         knobs: Knobs,
         faults: Faults,
     ) -> Self {
+        let fixture = Self::boot(world, rng, levels, knobs, faults);
+        SimRuntime::sleep(STARTUP).await;
+        fixture
+    }
+
+    /// Like `start_with`, but does not wait for the first leader.
+    pub(crate) fn boot(
+        world: World,
+        rng: &mut Rng,
+        levels: &[Option<u32>],
+        knobs: Knobs,
+        faults: Faults,
+    ) -> Self {
         let network = SimNetwork::new(world.clone(), rng.next_u64(), &knobs);
         let voters: BTreeSet<NodeId> = (1..).map(NodeId).take(levels.len()).collect();
         let env = ClusterEnv {
@@ -79,7 +93,6 @@ impl Fixture {
         };
         let cluster = Cluster::new(voters.into_iter().zip(levels).map(start_node).collect());
         let chaos = FaultInjector::new(env.clone(), cluster.clone());
-        SimRuntime::sleep(STARTUP).await;
         Self { env, cluster, chaos, nodes: levels.len() }
     }
 

@@ -10,7 +10,7 @@ use quorate_types::member::{MemberRequest, NewLeader};
 use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{
-    NodeId, NodeService as _, Reply, Request, ShardLayout, Submission, TaskDefinition, Timeouts,
+    NodeId, NodeService as _, Reply, Request, ShardLayout, Submission, TaskSpec, Timeouts,
 };
 
 use crate::config::{Knobs, Plan};
@@ -70,11 +70,7 @@ async fn transfer_leaders(fixture: &Fixture) -> Result<(), String> {
         reply.ok().ok_or("the node stopped")?.map_err(|error| error.to_string())
     };
     let timeouts = Timeouts { heartbeat_ms: Some(TTL_MS), ..Timeouts::default() };
-    let spec = TaskDefinition {
-        capabilities: vec!["held".to_owned()],
-        timeouts,
-        ..TaskDefinition::default()
-    };
+    let spec = TaskSpec { capabilities: vec!["held".to_owned()], timeouts, ..TaskSpec::default() };
     send(Request::Submit(vec![Submission::new(spec, (0, 0, 0))])).await?;
     let Reply::Registered(agent, incarnation) =
         send(Request::Register(external_spec("holder", NODE, &["held"], 1))).await?

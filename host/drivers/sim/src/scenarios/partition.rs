@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quorate_raft::{GroupStatus, Profile};
 use quorate_types::quorum::majority;
 use quorate_types::rng::Rng;
-use quorate_types::{GroupId, NodeId, Payload, Reply, Request, Submission, TaskDefinition, Term};
+use quorate_types::{GroupId, NodeId, Payload, Reply, Request, Submission, TaskSpec, Term};
 
 use crate::chaos::schedule::{Shape, Target};
 use crate::config::{Knobs, Plan};
@@ -243,11 +243,8 @@ async fn write(api: Api, node: NodeId, acks: AckGaps) {
     for count in 0_u64.. {
         let Some(handle) = api.handle(node) else { return };
         let input = Payload::Inline(format!("{node}-{count}").into_bytes().into());
-        let spec = TaskDefinition {
-            capabilities: vec!["nobody".to_owned()],
-            input,
-            ..TaskDefinition::default()
-        };
+        let spec =
+            TaskSpec { capabilities: vec!["nobody".to_owned()], input, ..TaskSpec::default() };
         let request = Request::Submit(vec![Submission::new(spec, (0, 0, 0))]);
         let pending =
             spawn_at(node, quorate_types::NodeService::request(&handle, request, TIMEOUT_MS));

@@ -1,20 +1,26 @@
-//! A turn pays, and then meets an outage, two versions that cannot run it, and a stop.
+//! Turns whose workers set no option. One pays, and then meets an outage, two versions that cannot
+//! run it, and a stop. Another is cancelled while it pays.
 
+use std::time::Duration;
+
+use openraft_rt::AsyncRuntime as _;
 use quorate_types::agent::Registration;
-use quorate_types::run::Pause;
+use quorate_types::recovery::TaskSelector;
+use quorate_types::run::{Pause, TENTATIVE_CANCEL_MS};
 use quorate_types::service::{Consistency, StateQuery, op};
 use quorate_types::session::SessionId;
 use quorate_types::task::NAMESPACE_DEFAULT;
-use quorate_types::task_info::TaskInfo;
+use quorate_types::view::TaskView;
 use quorate_types::worker::WorkerRequest;
 use quorate_types::workflow::{EntryContent, JournalWrite, NewEntry};
 use quorate_types::{
-    AgentId, Faults, Incarnation, NodeId, NodeService as _, Payload, Reply, Request, Submission,
-    TaskDefinition, TaskId, TaskState, Token,
+    AgentId, Faults, GroupId, Incarnation, NodeId, NodeService as _, Payload, Reply, Request,
+    Submission, TaskId, TaskSpec, TaskState, Token,
 };
 
 use crate::invariant::Invariant;
 use crate::runner::Outcome;
+use crate::runtime::SimRuntime;
 use crate::scenarios::Fixture;
 use crate::scenarios::steps::{NODES, handle, run_script, send, submit};
 use crate::workload::workers::external_spec;
@@ -37,14 +43,21 @@ pub fn run_paused_turn(seed: u64, shards: u16, faults: &Faults) -> Outcome {
         let mut token = turn.lease(&[old], old).await?;
         turn.pay(token).await?;
 
-        // The new worker polls first each time, and must get nothing.
+        // The failing turn tries the new version once. That worker polls first each time.
         let new = Worker::register(fixture, node(2), "v2").await?;
         let both = [new, old];
-        for _failure in 0..FAILURES {
+        turn.await_replicas().await?;
+        turn.fail(token).await?;
+        token = turn.lease(&[old, new], new).await?;
+        turn.pause(token).await?;
+        token = turn.lease(&both, old).await?;
+        // Those two attempts count as failures.
+        for _failure in 2..FAILURES {
             turn.fail(token).await?;
             token = turn.lease(&both, old).await?;
         }
 
+        // A worker that came up during the outage tries a paused run too.
         turn.pause(token).await?;
         let token = turn.lease(&[old, new], new).await?;
         turn.pause(token).await?;
@@ -59,6 +72,30 @@ pub fn run_paused_turn(seed: u64, shards: u16, faults: &Faults) -> Outcome {
         turn.pause(token).await?;
         turn.expect_to_be_cancelled_with_its_save().await?;
         next.lease(&[new], new).await.map(drop)
+    })
+}
+
+/// Cancels a turn before its first step is recorded, and lets its compensation fail for a while.
+pub fn run_cancelled_turn(seed: u64, shards: u16, faults: &Faults) -> Outcome {
+    run_script(seed, shards, faults, Invariant::NeverAbandoned, async |fixture| {
+        let node = |nth: u64| NODES[usize::try_from((seed + nth) % 3).unwrap_or(0)];
+        let worker = Worker::register(fixture, node(0), "v1").await?;
+        let turn = Turn::send(fixture, node(1), 1).await?;
+
+        let mut token = turn.lease(&[worker], worker).await?;
+        turn.cancel().await?;
+        turn.pay(token).await?;
+        SimRuntime::sleep(Duration::from_millis(TENTATIVE_CANCEL_MS + 1_000)).await;
+        if turn.read().await?.state == TaskState::Cancelled {
+            return Err(format!("{} has paid, and ended without its compensation", turn.task));
+        }
+
+        for _failure in 0..FAILURES {
+            turn.fail(token).await?;
+            token = turn.lease(&[worker], worker).await?;
+        }
+        turn.give_up(token).await?;
+        turn.expect_to_be_cancelled_with_its_save().await
     })
 }
 
@@ -78,7 +115,7 @@ impl Worker {
     ) -> Result<Self, String> {
         let mut registration = Registration::from(external_spec(version, node, &[CAPABILITY], 1));
         registration.profile.version = Some(version.to_owned());
-        registration.profile.pausing.insert(CAPABILITY.to_owned());
+        registration.profile.failing = Some([].into());
 
         let (agent, incarnation) =
             send(fixture, node, op::register_with_options(registration)).await?;
@@ -117,12 +154,12 @@ fn session() -> SessionId {
 impl<'a> Turn<'a> {
     async fn send(fixture: &'a Fixture, node: NodeId, number: u64) -> Result<Self, String> {
         let capabilities = vec![CAPABILITY.to_owned()];
-        let spec = TaskDefinition { capabilities, ..TaskDefinition::default() }.in_session(SESSION);
+        let spec = TaskSpec { capabilities, ..TaskSpec::default() }.in_session(SESSION);
         let task = submit(fixture, node, Submission::new(spec, (0, 0, number))).await?;
         Ok(Self { fixture, node, task })
     }
 
-    async fn read(&self) -> Result<TaskInfo, String> {
+    async fn read(&self) -> Result<TaskView, String> {
         Ok(send(self.fixture, self.node, op::task(self.task, Consistency::Linearizable)).await?.0)
     }
 
@@ -176,8 +213,31 @@ impl<'a> Turn<'a> {
         send(self.fixture, self.node, failure).await
     }
 
+    async fn give_up(&self, token: Token) -> Result<(), String> {
+        let failure = Request::Fail(self.task, token, "cancelled".to_owned(), false);
+        send(self.fixture, self.node, failure).await
+    }
+
+    async fn cancel(&self) -> Result<(), String> {
+        let cancel = op::cancel_and_compensate(TaskSelector::Id(self.task));
+        send(self.fixture, self.node, cancel).await.map(drop)
+    }
+
+    /// Waits until any shard's leader knows of all registered workers.
+    async fn await_replicas(&self) -> Result<(), String> {
+        for node in NODES {
+            send(self.fixture, node, Request::ReadBarrier(vec![GroupId::SYSTEM])).await?;
+        }
+        Ok(())
+    }
+
     async fn pause(&self, token: Token) -> Result<(), String> {
-        let pause = Pause { task: self.task, token, reason: "the replay diverged".to_owned() };
+        let pause = Pause {
+            task: self.task,
+            token,
+            reason: "the replay diverged".to_owned(),
+            until_retry: false,
+        };
         send(self.fixture, self.node, Request::Worker(WorkerRequest::PauseTask(pause))).await
     }
 

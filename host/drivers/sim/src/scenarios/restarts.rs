@@ -1,7 +1,7 @@
 //! A rolling restart. Each node is drained from its stop signal until it has restarted.
 
 use quorate_types::service::NodePhase;
-use quorate_types::{Faults, NodeId, Submission, TaskDefinition, TaskState};
+use quorate_types::{Faults, NodeId, Submission, TaskSpec, TaskState};
 
 use crate::cluster::node::{SimNode, capability_of};
 use crate::invariant::Invariant;
@@ -34,8 +34,7 @@ async fn restart(fixture: &Fixture, node: NodeId, observer: NodeId) -> Result<()
     until(&format!("{node} serves again"), || phase() == NodePhase::Serving).await?;
 
     // Only the restarted node's agent can run this task.
-    let spec =
-        TaskDefinition { capabilities: vec![capability_of(node)], ..TaskDefinition::default() };
+    let spec = TaskSpec { capabilities: vec![capability_of(node)], ..TaskSpec::default() };
     let task = submit(fixture, observer, Submission::new(spec, (node.0, 0, 0))).await?;
     let state = || fixture.env.world.inspect(|checkers| checkers.tasks.state(task));
     until(&format!("{node} has run {task}"), || state() == Some(TaskState::Completed)).await

@@ -17,14 +17,14 @@ use quorate_types::member::{NodeRequest, NodeRole};
 use quorate_types::problem::PERMISSION_DENIED;
 use quorate_types::restriction::Restriction;
 use quorate_types::rng::Rng;
-use quorate_types::service::{Consistency, GossipKeys, op};
+use quorate_types::service::{Consistency, GossipKeys, Topic, op};
 use quorate_types::session::Effects;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::LeaseView;
 use quorate_types::worker::{AttemptEnd, WorkerRequest};
 use quorate_types::{
     AgentId, Faults, Incarnation, Lane, Network as _, NodeId, NodeService, Payload, Reply, Request,
-    ShardLayout, Submission, TaskDefinition, TaskState,
+    ShardLayout, Submission, TaskSpec, TaskState,
 };
 
 use self::requests::{
@@ -93,8 +93,7 @@ async fn add_workers(fixture: &Fixture, rng: &mut Rng) -> Result<(), String> {
         fixture.cluster.add(node);
     }
     SimRuntime::sleep(BALANCED).await;
-    let spec =
-        TaskDefinition { capabilities: vec![capability_of(ROGUE)], ..TaskDefinition::default() };
+    let spec = TaskSpec { capabilities: vec![capability_of(ROGUE)], ..TaskSpec::default() };
     let task = submit(fixture, ROGUE, Submission::new(spec, (rng.next_u64(), 0, 0))).await?;
     SimRuntime::sleep(2 * SETTLE).await;
     match send(fixture, ROGUE, op::task(task, Consistency::Linearizable)).await?.0.state {
@@ -178,7 +177,10 @@ async fn observe(
     victim: &Victim,
 ) -> Result<Vec<(&'static str, String)>, String> {
     // Published events are in no replica.
-    let events = send(fixture, SERVERS[0], op::task_events(session_events())).await?;
+    let topic = Topic::Events(session_events());
+    let events =
+        handle(fixture, SERVERS[0])?.subscribe(topic, super::steps::TIMEOUT_MS).next().await;
+    let Some(Ok(events)) = events else { return Err(format!("cannot read events: {events:?}")) };
     let mut parts = vec![("events", format!("{events:?}"))];
     for server in SERVERS {
         let handle = handle(fixture, server)?;

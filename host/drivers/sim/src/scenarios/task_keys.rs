@@ -5,7 +5,7 @@ use std::time::Duration;
 use openraft_rt::AsyncRuntime as _;
 use quorate_types::member::{MemberRequest, NewLeader};
 use quorate_types::task::NAMESPACE_DEFAULT;
-use quorate_types::{Faults, GroupId, NodeService as _, Request, Submission, TaskDefinition};
+use quorate_types::{Faults, GroupId, NodeService as _, Request, Submission, TaskSpec};
 
 use crate::cluster::node::CAPABILITY;
 use crate::invariant::Invariant;
@@ -57,11 +57,11 @@ async fn race_all(fixture: &Fixture) -> Result<(), String> {
 async fn race(fixture: &Fixture, round: u64, key: &str) -> Result<(), String> {
     let mut requests = Vec::new();
     for number in 0..SUBMISSIONS {
-        let spec = TaskDefinition {
+        let spec = TaskSpec {
             capabilities: vec![CAPABILITY.to_owned()],
             idempotency_key: Some(key.to_owned()),
             fairness_key: Some(format!("owner-{round}-{number}")),
-            ..TaskDefinition::default()
+            ..TaskSpec::default()
         };
         requests.push(Request::Submit(vec![Submission::new(spec, (0, round, number))]));
     }

@@ -4,12 +4,11 @@
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
-use quorate_ledger::{FEATURE_LEVEL_PACK_FILTERS, FEATURE_LEVEL_QUOTAS, FEATURE_LEVEL_SESSIONS};
 use quorate_types::queue::{LabelFilter, QueueRequest, TaskQuery};
 use quorate_types::rng::Rng;
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::service::TaskFilter;
-use quorate_types::{NodeId, Request, Submission, TaskDefinition, TaskId};
+use quorate_types::{NodeId, Request, Submission, TaskId, TaskSpec};
 
 use super::lease_loop::pause;
 use super::{Api, TIMEOUT_MS};
@@ -31,7 +30,7 @@ pub(crate) fn start(api: &Api, rng: &mut Rng) {
 }
 
 /// A search by everything that the filter of the task's pack must cover.
-fn narrowest_query(task: &TaskDefinition, filter: TaskFilter) -> TaskQuery {
+fn narrowest_query(task: &TaskSpec, filter: TaskFilter) -> TaskQuery {
     let labels = task.all_labels().into_owned().into_iter();
     TaskQuery {
         filter: TaskFilter { queue: Some(task.queue.clone()), ..filter },
@@ -41,7 +40,7 @@ fn narrowest_query(task: &TaskDefinition, filter: TaskFilter) -> TaskQuery {
     }
 }
 
-fn request_for(Completed { task, graph, .. }: &Completed, level: u32, rng: &mut Rng) -> Request {
+fn request_for(Completed { task, graph, .. }: &Completed, rng: &mut Rng) -> Request {
     match rng.below(4) {
         0 if task.spec.idempotency_key.is_some() => graph.clone().unwrap_or_else(|| {
             let mut again = Submission::new(task.spec.clone(), (0, 0, 0));
@@ -56,7 +55,7 @@ fn request_for(Completed { task, graph, .. }: &Completed, level: u32, rng: &mut 
             let cursor = task.id.0.checked_sub(1).map(|id| TaskId(id).to_string());
             let namespace = task.spec.namespace.clone();
             let filter = TaskFilter { namespace, cursor, limit: 20, ..TaskFilter::default() };
-            if level < FEATURE_LEVEL_PACK_FILTERS || task.id.0.is_multiple_of(4) {
+            if task.id.0.is_multiple_of(4) {
                 return Request::Tasks(filter, Linearizable);
             }
             Request::Queue(QueueRequest::Tasks(narrowest_query(&task.spec, filter), Linearizable))
@@ -72,15 +71,7 @@ async fn read(api: Api, mut rng: Rng) {
         let completed = api.world().inspect(|checkers| checkers.archive.draw(&mut rng));
         let (Some(completed), Some(endpoint)) = (completed, api.any(&mut rng)) else { continue };
         let is_archived = endpoint.handle.views().is_archived(completed.task.id);
-        let level = endpoint.handle.views().system().feature_level();
-        let request = request_for(&completed, level, &mut rng);
-        // A lagging node refuses newer fields until it learns that the feature level was raised.
-        let spec = &completed.task.spec;
-        let is_too_new = (spec.fairness_key.is_some() && level < FEATURE_LEVEL_QUOTAS)
-            || (spec.session.is_some() && level < FEATURE_LEVEL_SESSIONS);
-        if matches!(request, Request::Submit(_)) && is_too_new {
-            continue;
-        }
+        let request = request_for(&completed, &mut rng);
         if let Some(answer) = api.request(&endpoint, "read archive", request, TIMEOUT_MS).await {
             api.world()
                 .count(|stats| stats.archive_reads += u64::from(is_archived && answer.is_ok()));

@@ -5,11 +5,10 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
-use quorate_ledger::FEATURE_LEVEL_WORKERS;
 use quorate_types::rng::Rng;
 use quorate_types::worker::{WorkPoll, WorkerRequest};
 use quorate_types::{
-    NodeService as _, Payload, Reply, Request, ShardLayout, Submission, TaskDefinition, TaskId,
+    NodeService as _, Payload, Reply, Request, ShardLayout, Submission, TaskId, TaskSpec,
 };
 
 use super::workers::external_spec;
@@ -34,11 +33,11 @@ pub(crate) async fn run(api: Api, mut rng: Rng) {
     let mut order = Vec::new();
     for (number, capability) in (0..TASKS).zip(CAPABILITIES.into_iter().cycle()) {
         let priority = u8::try_from(rng.below(4)).unwrap_or(0);
-        let spec = TaskDefinition {
+        let spec = TaskSpec {
             capabilities: vec![capability.to_owned()],
             priority,
             idempotency_key: Some(format!("backlog-{number}")),
-            ..TaskDefinition::default()
+            ..TaskSpec::default()
         };
         let Some(task) = submit(&api, &mut rng, spec).await else { return };
         order.push((Reverse(priority), number, task));
@@ -55,7 +54,7 @@ pub(crate) async fn run(api: Api, mut rng: Rng) {
     }
 }
 
-async fn submit(api: &Api, rng: &mut Rng, spec: TaskDefinition) -> Option<TaskId> {
+async fn submit(api: &Api, rng: &mut Rng, spec: TaskSpec) -> Option<TaskId> {
     while !api.is_over() {
         let request = Request::Submit(vec![Submission::new(spec.clone(), (0, 0, 0))]);
         if let Some(Ok(Reply::Submitted(each))) = api.request_any(rng, "submit", request).await
@@ -77,8 +76,7 @@ async fn work(api: &Api, rng: &mut Rng) -> Option<()> {
     else {
         return None;
     };
-    let may_exchange = endpoint.handle.layout() == ShardLayout::ONE
-        && endpoint.handle.views().system().feature_level() >= FEATURE_LEVEL_WORKERS;
+    let may_exchange = endpoint.handle.layout() == ShardLayout::ONE;
     let mut reported = Vec::new();
     loop {
         let (max, wait_ms, holding, running) = (1, WAIT_MS, None, Vec::new());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
-use quorate_ledger::FEATURE_LEVEL_BLOBS;
+use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
 use quorate_types::kv::{KvOperation, KvRequest, Op};
 use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
@@ -61,7 +61,7 @@ pub(crate) async fn read_all(world: &World, nodes: &[(NodeId, SimHandle)]) {
 }
 
 /// Checks that a server gets every referenced blob by itself, and that the log records exactly the
-/// digests in keys that are blobs.
+/// digests in keys that are blobs, and the attachments.
 pub(crate) async fn await_copies(world: &World, node: NodeId, handle: SimHandle) {
     let acknowledged = world.inspect(|checkers| checkers.blobs.acknowledged());
     let acknowledged = BTreeSet::from_iter(acknowledged);
@@ -84,15 +84,21 @@ async fn find_gap(handle: &SimHandle, acknowledged: &BTreeSet<Digest>) -> Option
     let views = handle.views();
     let in_keys = views.ledgers().flat_map(|ledger| ledger.kv_blob_refs());
     let in_keys: Vec<Digest> = in_keys.filter(|digest| acknowledged.contains(digest)).collect();
-    if views.system().feature_level() >= FEATURE_LEVEL_BLOBS
-        && let Some(digest) = in_keys.iter().find(|digest| !views.needs_blob(digest))
-    {
+    if let Some(digest) = in_keys.iter().find(|digest| !views.needs_blob(digest)) {
         return Some(format!("has no record that {digest} in a key is a blob"));
+    }
+
+    let attached = views.ledgers().flat_map(|ledger| ledger.inline_mentions());
+    let attached: Vec<Digest> = attached.filter(|digest| acknowledged.contains(digest)).collect();
+    if views.system().feature_level() >= FEATURE_LEVEL_SAFE_RUNS
+        && let Some(digest) = attached.iter().find(|digest| !views.is_recorded_attachment(digest))
+    {
+        return Some(format!("has no record that the attachment {digest} is a blob"));
     }
 
     // A recorded checksum shows here too, because no server can get its blob.
     let needed: Vec<Digest> = views.ledgers().flat_map(|ledger| ledger.blobs()).collect();
-    for digest in needed.into_iter().chain(in_keys) {
+    for digest in needed.into_iter().chain(in_keys).chain(attached) {
         if !handle.blobs().has(digest).await {
             return Some(format!("lacks the referenced blob {digest}"));
         }

@@ -3,12 +3,11 @@
 use crate::runtime::{SimInstant, SimRuntime};
 use bytes::{Bytes, BytesMut};
 use openraft_rt::{AsyncRuntime as _, Instant as _};
-use quorate_ledger::FEATURE_LEVEL_ROUTING;
 use quorate_types::passthrough::{Passthrough, RequestHead};
 use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::{CallEvent, CallSpec};
-use quorate_types::{ErrorCode, NodeService as _, RequestError, TraceId};
+use quorate_types::{NodeService as _, RequestError, TraceId};
 
 use super::{Api, with_slack};
 use crate::checkers::{AGAIN, ONCE};
@@ -42,8 +41,6 @@ async fn send(
 ) {
     let mut awaits_head = http.is_some();
     let Some(endpoint) = api.any(&mut rng) else { return };
-    let may_need_upgrade =
-        http.is_some() && endpoint.handle.views().system().feature_level() < FEATURE_LEVEL_ROUTING;
     let idempotent = rng.bernoulli(500_000);
     let body =
         Bytes::from(format!("{}{capability}-{count}", if idempotent { AGAIN } else { ONCE }));
@@ -72,9 +69,6 @@ async fn send(
             Ok(Some(Ok(_headless))) if awaits_head => break CallEnd::NoResult,
             Ok(Some(Ok(CallEvent::Chunk(part)))) => reply.extend_from_slice(&part),
             Ok(Some(Ok(CallEvent::Done { .. }))) => break CallEnd::Reply(reply.freeze()),
-            Ok(Some(Err(error))) if may_need_upgrade && error.code() == ErrorCode::NeedsUpgrade => {
-                return api.world().count(|stats| stats.calls_failed += 1);
-            }
             Ok(Some(Err(error))) => break CallEnd::Failed(error),
             Ok(Some(Ok(CallEvent::Head { .. } | CallEvent::Rejected(_))) | None) => {
                 break CallEnd::NoResult;

@@ -7,13 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
 use quorate_types::compaction::Compaction;
-use quorate_types::feature_level::FEATURE_LEVEL_COMPACTION;
 use quorate_types::kv::{ClientId, KvOperation, KvRequest, Op, RequestId};
 use quorate_types::recovery::TaskSelector;
 use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{
-    Digest, NodeId, NodeService as _, Payload, Reply, Request, Submission, TaskDefinition,
+    Digest, NodeId, NodeService as _, Payload, Reply, Request, Submission, TaskSpec,
 };
 
 use super::lease_loop::pause;
@@ -71,10 +70,8 @@ pub(crate) async fn check_final(
         SimRuntime::sleep(Duration::from_secs(3)).await;
     }
 
-    if api.has_level(rng, FEATURE_LEVEL_COMPACTION) {
-        let message = format!("the healed cluster cannot be compacted: {last:?}");
-        api.world().report(Invariant::Liveness, message);
-    }
+    let message = format!("the healed cluster cannot be compacted: {last:?}");
+    api.world().report(Invariant::Liveness, message);
 }
 
 async fn compact(api: &Api, cluster: &Cluster, endpoint: &Endpoint) -> Option<Compaction> {
@@ -233,12 +230,12 @@ impl Owner {
     }
 
     async fn in_task(&mut self, input: Payload) -> Option<()> {
-        let spec = TaskDefinition {
+        let spec = TaskSpec {
             capabilities: vec![CAPABILITY.to_owned()],
             labels: [(REMOVABLE.to_owned(), String::new())].into(),
             idempotency_key: Some(self.key.clone()),
             input,
-            ..TaskDefinition::default()
+            ..TaskSpec::default()
         };
         let submit = Request::Submit(vec![Submission::new(spec, (0, 0, 0))]);
         let Reply::Submitted(mut each) = self.send(submit).await? else { return None };

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
-use quorate_ledger::{FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS};
 use quorate_types::deployment::{DeploymentName, DeploymentRequest, DeploymentSpec, Replicas};
 use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
@@ -27,8 +26,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 pub(super) async fn run(api: Api, mut rng: Rng) {
     // Replicas stay where they start, so worker nodes get time to join first.
     SimRuntime::sleep(Duration::from_millis(1_000 + rng.below(2_000))).await;
-    while !(api.has_level(&mut rng, FEATURE_LEVEL_WORKERS) && deploy(&api, &mut rng, STEADY).await)
-    {
+    while !deploy(&api, &mut rng, STEADY).await {
         if api.is_over() {
             return;
         }
@@ -68,7 +66,7 @@ async fn deploy(api: &Api, rng: &mut Rng, name: &str) -> bool {
     let component = Bytes::from(format!("component {name} {}", rng.below(2)));
     let mut spec = DeploymentSpec::new(replicas(rng, u32::from(name == STEADY)));
     spec.slots = if rng.bernoulli(500_000) { 8 } else { 12 };
-    if name == STEADY && api.has_level(rng, FEATURE_LEVEL_SWARMS) {
+    if name == STEADY {
         spec.swarms.insert(SWARM.to_owned());
     }
     if name == TRANSIENT && rng.bernoulli(500_000) {
@@ -87,13 +85,11 @@ async fn change(api: &Api, rng: &mut Rng, change: DeploymentRequest) -> bool {
             return true;
         }
         Some(Err(RequestError::NotFound(_))) if may_be_absent => {}
-        // A conflict is a node that has not learned of the feature level yet.
         Some(Err(
             RequestError::Unavailable(_)
             | RequestError::Timeout(_)
             | RequestError::Busy { .. }
-            | RequestError::Full { .. }
-            | RequestError::Conflict(_),
+            | RequestError::Full { .. },
         ))
         | None => {}
         Some(other) => {

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
-use quorate_types::ErrorCode;
 use quorate_types::agent::Registration;
 use quorate_types::attestation::AttemptResult;
 use quorate_types::passthrough::ResponseHead;
@@ -54,7 +53,6 @@ async fn poll(api: &Api, rng: &mut Rng) -> Option<()> {
     let mut registration =
         Registration::from(external_spec("answerer", home.node, &[CAPABILITY], 4));
     registration.options.calls = true;
-    // Below the feature level this is refused, and a later registration goes without.
     registration.profile.passthrough = rng.bernoulli(700_000);
     let request = Request::RegisterAgent(registration);
     let Ok(Reply::Registered(agent, incarnation)) =
@@ -84,12 +82,8 @@ async fn answer(api: Api, mut rng: Rng, call: WorkerCall, is_http: bool) {
     if !api.is_over() && rng.bernoulli(100_000) {
         let (delay_ms, reason) = (rng.below(3) * 100, String::new());
         let defer = WorkerRequest::DeferCall { call: call.id, delay_ms, reason };
-        // Below the feature level, the worker runs the call instead. Any other conflict may answer
-        // the resend of a deferral that took effect, and the call then comes again.
-        let reply = api.request_any(&mut rng, "defer", Request::Worker(defer)).await;
-        if !matches!(reply, Some(Err(error)) if error.code() == ErrorCode::NeedsUpgrade) {
-            return;
-        }
+        api.request_any(&mut rng, "defer", Request::Worker(defer)).await;
+        return;
     }
     api.world().check(|checkers| checkers.calls.ran(&body, call.attempt));
     let output = output_of(&body);
@@ -113,7 +107,7 @@ async fn answer(api: Api, mut rng: Rng, call: WorkerCall, is_http: bool) {
 }
 
 /// Sends a reply in parts that overlap, as after lost responses. Returns false if the first part
-/// was refused, which happens below the feature level.
+/// was refused.
 async fn stream(
     api: &Api,
     rng: &mut Rng,

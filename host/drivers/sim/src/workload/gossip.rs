@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime as _, Instant as _};
-use quorate_types::gossip::{GossipEntry, GossipWrite};
+use quorate_types::gossip::{Clock, GossipEntry, GossipWrite};
 use quorate_types::kv::Value;
 use quorate_types::rng::Rng;
 use quorate_types::service::GossipKeys;
@@ -121,7 +121,8 @@ impl GossipHistory {
         let wanted = key.clone();
         let get = move |keys: &dyn GossipKeys| keys.get(NAMESPACE_DEFAULT, &wanted);
         let read = at((reader.node, &reader.handle), get).await?.ok()?;
-        let put = GossipWrite::put(&key, value.clone());
+        // Each put passes a clock, so that the history knows which values it replaces.
+        let put = GossipWrite::put(&key, value.clone()).replacing(Clock::default());
         let (write, replaced) = match (rng.below(10), read) {
             (0, _) => (put.ttl_ms(1 + rng.below(5_000)), Vec::new()),
             (1, _) => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
 use quorate_types::rng::Rng;
-use quorate_types::task_info::LeasedTask;
+use quorate_types::view::LeaseGrant;
 use quorate_types::{Reply, Request, RequestError};
 
 use super::workers::external_spec;
@@ -23,7 +23,7 @@ pub(super) struct Worker {
     pub(super) capability: &'static str,
     pub(super) slots: u32,
     /// Starts an attempt in the background.
-    pub(super) perform: fn(Api, Rng, LeasedTask),
+    pub(super) perform: fn(Api, Rng, LeaseGrant),
 }
 
 impl Worker {
@@ -53,7 +53,7 @@ impl Worker {
                 Request::Take { agent, incarnation, max: slots, wait_ms: WAIT_MS, holding: None };
             match api.request(&endpoint, "take", take, WAIT_MS + TIMEOUT_MS).await {
                 Some(Ok(Reply::Leases(grants))) => {
-                    let is_new = |it: &LeasedTask| started.insert((it.lease.task, it.lease.token));
+                    let is_new = |it: &LeaseGrant| started.insert((it.lease.task, it.lease.token));
                     for grant in grants.into_iter().filter(is_new) {
                         perform(api.clone(), rng.fork(), grant);
                     }

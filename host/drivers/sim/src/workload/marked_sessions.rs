@@ -1,20 +1,24 @@
 //! Sessions that hold a marker, go idle, and are deleted or expire, while an operator compacts. They
-//! share their packs with sessions that stay.
+//! share their packs with sessions that stay. Each also has a history of its markers, which is large
+//! enough to stay on disk during a turn.
 
+use std::future::ready;
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
+use parking_lot::Mutex;
+use quorate_ledger::SessionRead;
 use quorate_types::rng::Rng;
 use quorate_types::service::Consistency::Linearizable;
-use quorate_types::service::{SessionRequest, StateQuery, op};
+use quorate_types::service::{SessionRequest, StateQuery, StateReader, op};
 use quorate_types::session::{Effects, SessionId, SessionSettings};
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::task_event::NewEvent;
-use quorate_types::task_info::LeasedTask;
+use quorate_types::view::LeaseGrant;
 use quorate_types::worker::{AttemptEnd, WorkerRequest};
 use quorate_types::{
-    Payload, Reply, Request, RequestError, Submission, TaskDefinition, TaskState, Timeouts,
+    Payload, Reply, Request, RequestError, Submission, TaskSpec, TaskState, Timeouts, state_list,
 };
 
 use super::Api;
@@ -25,6 +29,9 @@ use crate::runtime::{SimRuntime, elapsed};
 
 const CAPABILITY: &str = "marked-chat";
 const KEY: &str = "last";
+const HISTORY: &str = "history";
+/// Each item is large enough for a part of its own.
+const ITEM_BYTES: usize = 2_100;
 const LEASE_TTL_MS: u64 = 3_000;
 const IDLE_MS: u64 = 1_000;
 
@@ -43,20 +50,98 @@ async fn start_owners(api: Api, mut rng: Rng) {
     }
 }
 
+fn item(marker: &str) -> String {
+    format!("\"{marker:-<ITEM_BYTES$}\"")
+}
+
+fn history(markers: &[String]) -> Payload {
+    let items = Vec::from_iter(markers.iter().map(|marker| item(marker)));
+    Payload::Inline(state_list::join(items.iter().map(String::as_bytes)).into())
+}
+
+/// Whether the turn with this marker replaces the history, instead of appending to it.
+fn starts_over(marker: &str) -> bool {
+    marker < "E"
+}
+
+/// Reads a key as a client sees it. The outer `None` stands for an error.
+async fn read_key(
+    api: &Api,
+    rng: &mut Rng,
+    key: &str,
+    last: Option<usize>,
+    request: impl Fn(StateQuery) -> Request + Sync,
+) -> Option<Option<Payload>> {
+    let failure = || RequestError::Unavailable("no page".to_owned());
+    let rng = Mutex::new(rng.fork());
+    let page = |query| {
+        let mut rng = rng.lock().fork();
+        let request = request(query);
+        async move {
+            match api.request_any(&mut rng, "marked state", request).await {
+                Some(Ok(Reply::SessionState(page))) => Ok(page),
+                Some(_) | None => Err(failure()),
+            }
+        }
+    };
+
+    let reader = StateReader { page, blob: |_digest, _size| ready(Err(failure())) };
+    let mut page = reader.read(&StateQuery::Key(key.to_owned()), last).await.ok()?;
+    Some(page.values.remove(key))
+}
+
+fn perform(api: Api, rng: Rng, grant: LeaseGrant) {
+    drop(SimRuntime::spawn(take_turn(api, rng, grant)));
+}
+
 /// Stores and emits the input in upper case, so that only the session has the marker.
-fn perform(api: Api, mut rng: Rng, grant: LeasedTask) {
+async fn take_turn(api: Api, mut rng: Rng, grant: LeaseGrant) {
     let Payload::Inline(input) = &grant.spec.input else { return };
-    let marker = Bytes::from(input.to_ascii_uppercase());
-    let effects = Effects {
-        state: [(KEY.to_owned(), Some(Payload::Inline(marker.clone())))].into(),
-        events: vec![NewEvent { seq: 1, data: marker, in_step: false }],
+    let marker = String::from_utf8_lossy(input).to_ascii_uppercase();
+    // A turn without a read ends soon enough to race the pack that has the previous one's state.
+    if grant.state.is_none() && rng.bernoulli(700_000) {
+        check_last_item(&api, &mut rng, &grant).await;
+    }
+
+    let data = Bytes::from(marker.clone());
+    let mut effects = Effects {
+        state: [(KEY.to_owned(), Some(Payload::Inline(data.clone())))].into(),
+        events: vec![NewEvent { seq: 1, data, in_step: false }],
         ..Effects::default()
     };
+    if starts_over(&marker) {
+        effects.state.insert(HISTORY.to_owned(), Some(history(&[marker])));
+    } else {
+        effects.append.insert(HISTORY.to_owned(), history(&[marker]));
+    }
 
     let mut end = AttemptEnd::new(grant.lease.task, grant.lease.token, Ok(Payload::default()));
     end.effects = Some(Box::new(effects));
     let finish = Request::Worker(WorkerRequest::Finish { namespace: None, attempts: vec![end] });
-    drop(SimRuntime::spawn(async move { api.request_any(&mut rng, "marked turn", finish).await }));
+    api.request_any(&mut rng, "marked turn", finish).await;
+}
+
+/// Checks that a turn's history ends with the marker of the previous turn.
+async fn check_last_item(api: &Api, rng: &mut Rng, grant: &LeaseGrant) -> Option<()> {
+    let task = grant.lease.task;
+    let token = grant.lease.token;
+    let session = SessionId::of(&grant.spec)?;
+    let request = |query| op::turn_state(task, token, query, Linearizable).request;
+    let Payload::Inline(marker) = read_key(api, rng, KEY, None, request).await?? else {
+        return None;
+    };
+    let last = read_key(api, rng, HISTORY, Some(1), request).await?;
+
+    let read = SessionRead::State(session.clone(), StateQuery::Key(HISTORY.to_owned()));
+    let is_on_disk = api.any(rng)?.handle.views().is_on_disk(&read);
+    api.world().count(|stats| stats.cold_reads += u64::from(is_on_disk));
+
+    let marker = String::from_utf8_lossy(&marker).into_owned();
+    if last != Some(history(std::slice::from_ref(&marker))) {
+        let message = format!("the history of session {session} does not end with {marker}");
+        api.world().report(Invariant::SessionState, message);
+    }
+    Some(())
 }
 
 /// The client of one session. It gives up at the first error, because a write with an unknown
@@ -73,15 +158,15 @@ impl Owner {
         for _turn in 0..=self.rng.below(4) {
             let marker = new_marker(&mut self.rng);
             self.take_turn(&marker).await?;
+            markers.push(marker);
             // Without a pause, the next turn races the pack that has this one's state.
             if self.rng.bernoulli(300_000) {
                 pause(&mut self.rng, 2_000).await;
-                self.check_state(&marker).await?;
+                self.check_state(&markers).await?;
             }
-            markers.push(marker);
         }
         pause(&mut self.rng, 3_000).await;
-        self.check_state(markers.last()?).await?;
+        self.check_state(&markers).await?;
 
         match self.rng.below(3) {
             0 => return Some(()),
@@ -98,11 +183,11 @@ impl Owner {
     }
 
     async fn take_turn(&mut self, marker: &str) -> Option<()> {
-        let spec = TaskDefinition {
+        let spec = TaskSpec {
             capabilities: vec![CAPABILITY.to_owned()],
             input: Payload::Inline(marker.to_ascii_lowercase().into()),
             timeouts: Timeouts { heartbeat_ms: Some(LEASE_TTL_MS), ..Timeouts::default() },
-            ..TaskDefinition::default()
+            ..TaskSpec::default()
         };
         let nonce = (self.rng.next_u64(), 0, 0);
         let turn = Submission::new(spec.in_session(self.id.name()), nonce);
@@ -124,14 +209,19 @@ impl Owner {
         }
     }
 
-    async fn check_state(&mut self, marker: &str) -> Option<()> {
-        let read = op::session_state(self.id.clone(), StateQuery::Key(KEY.into()), Linearizable);
-        let Ok(Reply::SessionState(page)) = self.send(read.request).await? else { return None };
+    async fn check_state(&mut self, markers: &[String]) -> Option<()> {
+        let start = markers.iter().rposition(|marker| starts_over(marker)).unwrap_or(0);
+        let last = Payload::Inline(markers.last()?.clone().into());
 
-        let got = page.values.get(KEY);
-        if got != Some(&Payload::Inline(marker.to_owned().into())) {
-            let message = format!("session {} has {got:?}, but stored {marker}", self.id);
-            self.api.world().report(Invariant::SessionState, message);
+        for (key, expected) in [(KEY, last), (HISTORY, history(&markers[start..]))] {
+            if self.api.is_over() {
+                return None;
+            }
+            let request = |query| op::session_state(self.id.clone(), query, Linearizable).request;
+            if read_key(&self.api, &mut self.rng, key, None, request).await? != Some(expected) {
+                let message = format!("`{key}` of session {} differs from {markers:?}", self.id);
+                self.api.world().report(Invariant::SessionState, message);
+            }
         }
         Some(())
     }

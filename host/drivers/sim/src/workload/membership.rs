@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
-use quorate_ledger::{FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_WORKERS};
 use quorate_types::access::{AccessChange, Joiner, NewInvitation};
 use quorate_types::member::{MemberRequest, NewMember, NewVoters, NodeRequest, NodeRole};
 use quorate_types::rng::Rng;
@@ -20,7 +19,6 @@ use crate::config::Knobs;
 use crate::invariant::Invariant;
 use crate::runtime::{SimRuntime, elapsed};
 use crate::workload::Api;
-use crate::workload::rolling_upgrade::level;
 
 /// A voter change waits for the new voters to catch up, and then for two commits.
 const TIMEOUT_MS: u64 = 12_000;
@@ -273,9 +271,7 @@ impl Operator {
         self.next += 1;
         let member =
             NewMember { id, name: id.to_string(), peer: peer_of(id), address: address_of(id) };
-        let invites = id.0 == current.next_id
-            && level(&self.cluster) >= FEATURE_LEVEL_ACCESS
-            && self.rng.bernoulli(500_000);
+        let invites = id.0 == current.next_id && self.rng.bernoulli(500_000);
         let is_member = if invites {
             // A node's key follows from its id here, so a member with another id is removed later.
             invite(&self.api, &mut self.rng, id).await == Some(id)
@@ -316,8 +312,7 @@ impl Operator {
     async fn add_workers(&mut self) {
         let present = self.cluster.ids_where(|node| node.is_worker() && !node.is_drained());
         for _missing in u64::try_from(present.len()).unwrap_or(0)..self.env.knobs.workers {
-            let is_possible = !self.api.is_over() && level(&self.cluster) >= FEATURE_LEVEL_WORKERS;
-            let Some(current) = self.membership().filter(|_| is_possible) else { return };
+            let Some(current) = self.membership().filter(|_| !self.api.is_over()) else { return };
             self.next = self.next.max(current.next_id);
             let id = NodeId(self.next);
             self.next += 1;

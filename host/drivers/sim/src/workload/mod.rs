@@ -111,11 +111,6 @@ impl Api {
         SimInstant::now() >= self.until
     }
 
-    /// Whether a random node knows that the cluster has this feature level.
-    fn has_level(&self, rng: &mut Rng, level: u32) -> bool {
-        self.any(rng).is_some_and(|node| node.handle.views().system().feature_level() >= level)
-    }
-
     fn any(&self, rng: &mut Rng) -> Option<Endpoint> {
         self.draw(rng, |_node| true)
     }

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
-use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_raft::Profile;
 use quorate_types::rng::Rng;
 use quorate_types::{
-    NodeId, Payload, Reply, Request, Retry, Submission, TaskDefinition, TaskId, TaskState,
+    NodeId, Payload, Reply, Request, Retry, Submission, TaskId, TaskSpec, TaskState,
 };
 
 use super::{Api, Endpoint, TIMEOUT_MS};
@@ -46,10 +45,6 @@ pub(crate) async fn run(api: Api, env: ClusterEnv, cluster: Cluster, rng: Rng) {
         let Some((mut nodes, is_cut)) = probe.candidates(&stable) else { continue };
         while let Some(via) = probe.api.one_of(&nodes, &mut probe.rng) {
             nodes.retain(|node| is_cut && *node != via.node);
-            // A cluster that is being upgraded may not relay yet.
-            if is_cut && via.handle.views().system().feature_level() < FEATURE_LEVEL_SUPPORTED {
-                continue;
-            }
             probed = stable.since;
             let (rng, stable) = (probe.rng.fork(), stable.clone());
             let mut own = Probe { rng, ..probe.clone() };
@@ -116,12 +111,12 @@ impl Probe {
     }
 
     async fn submit(&self, via: &Endpoint, node: NodeId, key: &str) -> Option<TaskId> {
-        let spec = TaskDefinition {
+        let spec = TaskSpec {
             capabilities: vec![capability_of(node)],
             input: Payload::Inline(Bytes::copy_from_slice(key.as_bytes())),
             retry: Retry { backoff_ms: 50, ..Retry::default() },
             idempotency_key: Some(key.to_owned()),
-            ..TaskDefinition::default()
+            ..TaskSpec::default()
         };
         let request = Request::Submit(vec![Submission::new(spec, (0, 0, 0))]);
         let reply = self.api.request(via, "submit", request, TIMEOUT_MS).await?;

@@ -16,7 +16,7 @@ use super::Api;
 
 /// Each slot with the policies that take turns in it.
 pub(super) const SLOTS: [(&str, &[&str]); 2] = [
-    (SLOT_BALANCER, &["round-robin", "least-used", "load-aware", "peak-ewma"]),
+    (SLOT_BALANCER, &["round-robin", "bounded-hash", "peak-ewma"]),
     (SLOT_FAILURE, &["standard", "fixed-retry", "adaptive-retry"]),
 ];
 /// Scopes that overlap, so that their precedence matters. `outside` is the external workers'.

@@ -2,15 +2,12 @@
 //! external workers complete or fail the tasks. The checker has the limits.
 
 use openraft_rt::AsyncRuntime as _;
-use quorate_ledger::FEATURE_LEVEL_QUOTAS;
 use quorate_types::queue::ScopedName;
-use quorate_types::quota::{QuotaChange, QuotaRequest, QuotaRule};
+use quorate_types::quota::{Quota, QuotaChange, QuotaRequest};
 use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
-use quorate_types::task_info::LeasedTask;
-use quorate_types::{
-    NodeService as _, Payload, Request, Retry, Submission, TaskDefinition, Timeouts,
-};
+use quorate_types::view::LeaseGrant;
+use quorate_types::{NodeService as _, Payload, Request, Retry, Submission, TaskSpec, Timeouts};
 
 use super::Api;
 use super::lease_loop::{Worker, pause};
@@ -30,21 +27,14 @@ pub(crate) fn start(api: &Api, rng: &mut Rng) {
 }
 
 /// Repeats the change until every shard has it. Returns `None` if the run ends first.
-async fn set(
-    api: &Api,
-    rng: &mut Rng,
-    name: &str,
-    edit: impl FnOnce(&mut QuotaRule),
-) -> Option<()> {
+async fn set(api: &Api, rng: &mut Rng, name: &str, edit: impl FnOnce(&mut Quota)) -> Option<()> {
     let id = ScopedName::new(NAMESPACE_DEFAULT, name);
-    let mut quota = QuotaRule::default();
+    let mut quota = Quota::default();
     edit(&mut quota);
     let change = Box::new(QuotaChange { id, quota: Some(quota), is_confined: false });
     while !api.is_over() {
         let request = Request::Quota(QuotaRequest::Change(change.clone()));
-        if api.has_level(rng, FEATURE_LEVEL_QUOTAS)
-            && let Some(Ok(_done)) = api.request_any(rng, "set quota", request).await
-        {
+        if let Some(Ok(_done)) = api.request_any(rng, "set quota", request).await {
             return Some(());
         }
         pause(rng, 400).await;
@@ -85,20 +75,17 @@ async fn operate(api: Api, mut rng: Rng) -> Option<()> {
 /// Submits a batch whenever the class's backlog is low.
 async fn fill(api: Api, mut rng: Rng, class: Class) {
     let backlog = if class == Class::Bulk { 100 } else { 6 };
-    let spec = TaskDefinition {
+    let spec = TaskSpec {
         capabilities: vec![CAPABILITY.to_owned()],
         retry: Retry { attempts_max: 100, backoff_ms: 50, backoff_max_ms: 400, jitter_ppm: 0 },
         timeouts: Timeouts { heartbeat_ms: Some(LEASE_TTL_MS), ..Timeouts::default() },
-        ..TaskDefinition::default()
+        ..TaskSpec::default()
     };
     while !api.is_over() {
         if api.world().inspect(|checkers| checkers.quotas.unfinished(class)) < backlog {
             let mut submission = || {
                 let idempotency_key = Some(format!("quota-{}", rng.next_u64()));
-                Submission::new(
-                    class.mark(TaskDefinition { idempotency_key, ..spec.clone() }),
-                    (0, 0, 0),
-                )
+                Submission::new(class.mark(TaskSpec { idempotency_key, ..spec.clone() }), (0, 0, 0))
             };
             let batch = Request::Submit((0..backlog).map(|_nth| submission()).collect());
             api.request_any(&mut rng, "submit", batch).await;
@@ -107,7 +94,7 @@ async fn fill(api: Api, mut rng: Rng, class: Class) {
     }
 }
 
-fn perform(api: Api, mut rng: Rng, LeasedTask { lease, .. }: LeasedTask) {
+fn perform(api: Api, mut rng: Rng, LeaseGrant { lease, .. }: LeaseGrant) {
     drop(SimRuntime::spawn(async move {
         pause(&mut rng, 300).await;
         let report = if rng.bernoulli(100_000) {

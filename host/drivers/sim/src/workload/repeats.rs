@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
-use quorate_ledger::FEATURE_LEVEL_IDEMPOTENCY;
 use quorate_types::idempotency::Idempotency;
 use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
@@ -55,9 +54,6 @@ async fn register(
     key: Idempotency,
 ) -> Option<Result<Reply, RequestError>> {
     let endpoint = api.any(rng)?;
-    if endpoint.handle.views().system().feature_level() < FEATURE_LEVEL_IDEMPOTENCY {
-        return None;
-    }
     let register = Request::Register(external_spec("repeated", endpoint.node, &[], 1));
     let answer = api
         .request(&endpoint, "repeat", Request::Keyed(key, Box::new(register)), TIMEOUT_MS)

@@ -22,10 +22,11 @@ use crate::world::World;
 
 /// Raising the level queries every member and then commits an entry.
 const TIMEOUT_MS: u64 = 12_000;
+const CREATION_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A node that has not shut down within this time is powered off.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-const STOP_STEP: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(crate) struct RollingUpgrade {
     api: Api,
@@ -40,6 +41,7 @@ impl RollingUpgrade {
 
     /// Runs until every node has the newest binary and the feature level is raised.
     pub(crate) async fn roll_out(mut self) {
+        await_creation(&self.cluster).await;
         while let Some(node) = self.any_older() {
             if !self.api.is_over() {
                 self.sleep_ms(500, 9_500).await;
@@ -71,7 +73,7 @@ impl RollingUpgrade {
         {
             let killed_at = elapsed() + STOP_TIMEOUT;
             while !has_stopped() && elapsed() < killed_at {
-                SimRuntime::sleep(STOP_STEP).await;
+                SimRuntime::sleep(POLL_INTERVAL).await;
             }
         }
         world.set_stable(BTreeSet::new());
@@ -103,6 +105,15 @@ impl RollingUpgrade {
 
     async fn sleep_ms(&mut self, least: u64, spread: u64) {
         SimRuntime::sleep(Duration::from_millis(least + self.rng.below(spread))).await;
+    }
+}
+
+/// Waits until the cluster has its first level. A fault before that could hide the older binaries
+/// from the leader, which would then choose a level that they lack.
+pub(crate) async fn await_creation(cluster: &Cluster) {
+    let give_up_at = elapsed() + CREATION_TIMEOUT;
+    while level(cluster) < FEATURE_LEVEL_SUPPORTED - 1 && elapsed() < give_up_at {
+        SimRuntime::sleep(POLL_INTERVAL).await;
     }
 }
 

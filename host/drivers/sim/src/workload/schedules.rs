@@ -4,13 +4,11 @@
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
-use quorate_ledger::FEATURE_LEVEL_QUEUES;
-use quorate_types::feature_level::FEATURE_LEVEL_SETUP;
 use quorate_types::queue::{QueueRequest, ScopedName};
 use quorate_types::rng::Rng;
-use quorate_types::schedule::{ScheduleDefinition, ScheduleRequest};
+use quorate_types::schedule::{ScheduleRequest, ScheduleSpec};
 use quorate_types::task::NAMESPACE_DEFAULT;
-use quorate_types::{Request, RequestError, TaskDefinition};
+use quorate_types::{Request, RequestError, TaskSpec};
 
 use super::Api;
 use crate::cluster::node::CAPABILITY;
@@ -27,17 +25,15 @@ const REMOVE_TRIES: usize = 300;
 pub(crate) async fn run(api: Api, mut rng: Rng, replaces: bool) {
     let id = ScopedName::new(NAMESPACE_DEFAULT, NAME);
     let (capabilities, queue) = (vec![CAPABILITY.to_owned()], NAME.to_owned());
-    let task = TaskDefinition { capabilities, queue, ..TaskDefinition::default() };
-    let definition = |cron| Box::new(ScheduleDefinition::new(NAME, cron, task.clone()));
+    let task = TaskSpec { capabilities, queue, ..TaskSpec::default() };
+    let definition = |cron| Box::new(ScheduleSpec::new(NAME, cron, task.clone()));
     let add = ScheduleRequest::Add(definition("* * * * * *"));
     let mut may_exist = false;
     while api.remaining() > ADD_MARGIN {
-        if api.has_level(&mut rng, FEATURE_LEVEL_QUEUES) {
-            may_exist = true;
-            let request = Request::Schedule(add.clone());
-            if matches!(api.request_any(&mut rng, "add schedule", request).await, Some(Ok(_))) {
-                break;
-            }
+        may_exist = true;
+        let request = Request::Schedule(add.clone());
+        if matches!(api.request_any(&mut rng, "add schedule", request).await, Some(Ok(_))) {
+            break;
         }
         SimRuntime::sleep(RETRY_DELAY).await;
     }
@@ -47,7 +43,7 @@ pub(crate) async fn run(api: Api, mut rng: Rng, replaces: bool) {
     while !api.is_over() {
         let pause = QueueRequest::SetPaused(id.clone(), rng.bernoulli(300_000));
         api.request_any(&mut rng, "pause queue", Request::Queue(pause)).await;
-        if replaces && api.has_level(&mut rng, FEATURE_LEVEL_SETUP) {
+        if replaces {
             // Both expressions have the same firings, so the checker allows no gap.
             let cron = if rng.bernoulli(500_000) { "@every 1s" } else { "* * * * * *" };
             let replace = Request::Schedule(ScheduleRequest::Replace(definition(cron)));

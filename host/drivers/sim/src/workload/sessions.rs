@@ -7,14 +7,12 @@ mod emitter;
 mod readers;
 
 use openraft_rt::AsyncRuntime as _;
-use quorate_ledger::FEATURE_LEVEL_SESSIONS;
-use quorate_types::error::ErrorCode;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::rng::Rng;
 use quorate_types::service::{SessionRequest, TypedRequest, op};
-use quorate_types::task_info::LeasedTask;
+use quorate_types::view::LeaseGrant;
 use quorate_types::{
-    Request, RequestError, Retry, Submission, TaskDefinition, TaskId, TaskState, Timeouts,
+    Request, RequestError, Retry, Submission, TaskId, TaskSpec, TaskState, Timeouts,
 };
 
 pub(crate) use self::readers::Readers;
@@ -42,12 +40,12 @@ pub(crate) fn start(api: &Api, rng: &mut Rng) -> Readers {
 }
 
 fn submission(script: Script) -> Submission {
-    let mut spec = TaskDefinition {
+    let mut spec = TaskSpec {
         capabilities: vec![CAPABILITY.to_owned()],
         labels: script.labels(),
         retry: Retry { attempts_max: 3, backoff_ms: 50, backoff_max_ms: 500, ..Retry::default() },
         timeouts: Timeouts { heartbeat_ms: Some(LEASE_TTL_MS), ..Timeouts::default() },
-        ..TaskDefinition::default()
+        ..TaskSpec::default()
     };
     if let Some(session) = script.session() {
         spec = spec.in_session(session.name());
@@ -55,11 +53,9 @@ fn submission(script: Script) -> Submission {
     Submission { delay_ms: script.delay_ms(), ..Submission::new(spec, (0, 0, 0)) }
 }
 
-/// A node that does not know of the feature level yet answers with a conflict too.
 fn is_final(error: &RequestError) -> bool {
     use RequestError::{Compacted, Conflict, NotFound};
     matches!(error, Conflict(_) | NotFound(_) | Compacted(_))
-        && error.code() != ErrorCode::NeedsUpgrade
 }
 
 /// Sends a request to one node after another, until it gets an answer that a repeat would not change.
@@ -83,10 +79,7 @@ async fn generate(api: Api, mut rng: Rng) {
     while !api.is_over() {
         let script = Script::draw(&mut rng);
         let backlog = api.world().inspect(|checkers| checkers.sessions.open_tasks().count());
-        // An older cluster refuses a turn by itself, but would accept a plain task that cannot emit.
-        let may_submit =
-            script.session().is_some() || api.has_level(&mut rng, FEATURE_LEVEL_SESSIONS);
-        if backlog < BACKLOG_MAX && may_submit {
+        if backlog < BACKLOG_MAX {
             drop(SimRuntime::spawn(own(api.clone(), rng.fork(), script)));
         }
         pause(&mut rng, 800).await;
@@ -140,6 +133,6 @@ async fn repeat_deliveries(api: Api, mut rng: Rng) {
     }
 }
 
-fn perform(api: Api, rng: Rng, grant: LeasedTask) {
+fn perform(api: Api, rng: Rng, grant: LeaseGrant) {
     drop(SimRuntime::spawn(attempt::perform(api, rng, grant)));
 }

@@ -9,7 +9,7 @@ use openraft_rt::AsyncRuntime as _;
 use quorate_types::rng::Rng;
 use quorate_types::service::Consistency;
 use quorate_types::{
-    Digest, Payload, Reply, Request, RequestError, Retry, Submission, TaskDefinition, TaskId,
+    Digest, Payload, Reply, Request, RequestError, Retry, Submission, TaskId, TaskSpec,
 };
 
 use super::workers::EXTERNAL;
@@ -75,7 +75,7 @@ async fn submit(api: Api, mut rng: Rng, capability: &str, input: Payload, conten
     let in_a_while = Duration::from_millis(2_000 + rng.below(20_000));
     // External workers complete tasks at any node, not only their own, so they cannot attest.
     let is_attested = capability == CAPABILITY && Digest::of(content).0[0] < ATTESTED;
-    let spec = TaskDefinition {
+    let spec = TaskSpec {
         capabilities: vec![capability.to_owned()],
         input,
         priority: u8::try_from(rng.below(10)).unwrap_or(5),
@@ -84,7 +84,7 @@ async fn submit(api: Api, mut rng: Rng, capability: &str, input: Payload, conten
         idempotency_key: Some(key.clone()),
         deterministic: is_attested,
         liars_max: is_attested.into(),
-        ..TaskDefinition::default()
+        ..TaskSpec::default()
     };
     // An external worker may abandon a lease, and a blob may be unreachable for a while.
     let is_prompt =

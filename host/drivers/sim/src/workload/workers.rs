@@ -9,8 +9,7 @@ use openraft_rt::AsyncRuntime as _;
 use quorate_types::agent::{Promote, Registration};
 use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
-use quorate_types::task_info::LeasedTask;
-use quorate_types::view::LeaseView;
+use quorate_types::view::{LeaseGrant, LeaseView};
 use quorate_types::worker::{Deferral, WorkerRequest};
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Incarnation, NodeId, Payload, Reply, Request, RequestError,
@@ -119,7 +118,7 @@ async fn poll_leases(
     }
 }
 
-async fn perform(api: Api, mut rng: Rng, LeasedTask { lease, spec, .. }: LeasedTask) {
+async fn perform(api: Api, mut rng: Rng, LeaseGrant { lease, spec, .. }: LeaseGrant) {
     SimRuntime::sleep(Duration::from_millis(10 + rng.below(200))).await;
     let LeaseView { task, token, .. } = lease;
     // After the faults end, workers behave correctly so that all tasks finish.

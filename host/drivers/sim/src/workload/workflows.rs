@@ -4,13 +4,12 @@
 mod attempt;
 
 use openraft_rt::AsyncRuntime as _;
-use quorate_ledger::FEATURE_LEVEL_WORKFLOWS;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::rng::Rng;
 use quorate_types::service::{WorkflowRequest, op};
-use quorate_types::task_info::LeasedTask;
+use quorate_types::view::LeaseGrant;
 use quorate_types::workflow::{GraphTask, Signal};
-use quorate_types::{Reply, Request, Retry, Submission, TaskDefinition, TaskId, Timeouts};
+use quorate_types::{Reply, Request, Retry, Submission, TaskId, TaskSpec, Timeouts};
 
 use super::Api;
 use super::lease_loop::{Worker, pause};
@@ -34,21 +33,19 @@ pub(crate) fn start(api: &Api, rng: &mut Rng) {
 }
 
 fn submission(program: Program) -> Submission {
-    let spec = TaskDefinition {
+    let spec = TaskSpec {
         capabilities: vec![CAPABILITY.to_owned()],
         labels: program.labels(),
         retry: Retry { attempts_max: 5, backoff_ms: 50, backoff_max_ms: 500, ..Retry::default() },
         timeouts: Timeouts { heartbeat_ms: Some(LEASE_TTL_MS), ..Timeouts::default() },
-        ..TaskDefinition::default()
+        ..TaskSpec::default()
     };
     Submission::new(spec, (0, 0, 0))
 }
 
 async fn generate(api: Api, mut rng: Rng) {
     while !api.is_over() {
-        if api.has_level(&mut rng, FEATURE_LEVEL_WORKFLOWS) {
-            drop(SimRuntime::spawn(own(api.clone(), rng.fork())));
-        }
+        drop(SimRuntime::spawn(own(api.clone(), rng.fork())));
         pause(&mut rng, 2_000).await;
     }
 }
@@ -65,7 +62,8 @@ async fn own(api: Api, mut rng: Rng) {
     pause(&mut rng, FOLLOW_UP_MS_MAX).await;
     let cancel = match rng.below(10) {
         0 => Request::Cancel(task),
-        1 | 2 => op::cancel_tasks(TaskSelector::Id(task), 1 + rng.below(2_000)).request,
+        1 => op::cancel_tasks(TaskSelector::Id(task), 1 + rng.below(2_000)).request,
+        2 => op::cancel_and_compensate(TaskSelector::Id(task)).request,
         _none => return,
     };
     // The checker follows the log, so the reply does not matter.
@@ -111,6 +109,6 @@ async fn signal(api: Api, mut rng: Rng, task: TaskId, name: String) {
     }
 }
 
-fn perform(api: Api, rng: Rng, grant: LeasedTask) {
+fn perform(api: Api, rng: Rng, grant: LeaseGrant) {
     drop(SimRuntime::spawn(attempt::perform(api, rng, grant)));
 }

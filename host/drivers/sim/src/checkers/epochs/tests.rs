@@ -53,6 +53,8 @@ fn assign(state: u64) -> Command {
         attester: None,
         version: None,
         pauses: false,
+        pauses_once_begun: false,
+        checks_replay: false,
     };
     ShardCommand::Assign(vec![assignment]).into()
 }

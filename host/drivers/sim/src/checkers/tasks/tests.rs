@@ -2,7 +2,7 @@
 
 use TaskState::{Cancelled, Completed, DeadLetter, Leased, Queued, Retrying};
 use quorate_types::attestation::{Attestation, Attester};
-use quorate_types::{AgentId, Digest, TaskDefinition, Time};
+use quorate_types::{AgentId, Digest, TaskSpec, Time};
 
 use super::*;
 use crate::invariant::assert_violates;
@@ -36,10 +36,10 @@ fn after(history: &[(TaskState, u64)]) -> (Tasks, Option<Invariant>) {
     (checker, invariant)
 }
 
-fn view(state: TaskState, result: Option<Payload>) -> TaskInfo {
-    TaskInfo {
+fn view(state: TaskState, result: Option<Payload>) -> TaskView {
+    TaskView {
         id: T,
-        spec: TaskDefinition::default(),
+        spec: TaskSpec::default(),
         state,
         attempts: 1,
         failures: 0,

@@ -17,6 +17,7 @@ fn signal(seq: u64, number: u64) -> JournalEntry {
         settled: Some(Time::ZERO),
         value: Some(number_value(number)),
         error: None,
+        types: None,
         timed_out: false,
         task: None,
         due: None,

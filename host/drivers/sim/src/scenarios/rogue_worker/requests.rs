@@ -10,7 +10,7 @@ use quorate_types::restriction::Restriction;
 use quorate_types::rng::Rng;
 use quorate_types::service::{
     Consistency, Delivery, EventQuery, Publication, SessionRequest, StateQuery, StreamId,
-    TaskFilter,
+    TaskFilter, Topic,
 };
 use quorate_types::session::{SessionId, SessionSettings};
 use quorate_types::task::NAMESPACE_DEFAULT;
@@ -18,7 +18,7 @@ use quorate_types::task_event::NewEvent;
 use quorate_types::worker::{AttemptEnd, WorkPoll, WorkerRequest};
 use quorate_types::{
     AgentId, Digest, GroupId, Incarnation, NodeId, Payload, Request, ShardLayout, Submission,
-    TaskDefinition, TaskId, Token, cbor,
+    TaskId, TaskSpec, Token, cbor,
 };
 
 use crate::workload::workers::external_spec;
@@ -43,12 +43,12 @@ pub(super) fn pick<T: Clone>(rng: &mut Rng, items: &[T]) -> Option<T> {
 }
 
 pub(super) fn submission(namespace: &str, nonce: (u64, u64, u64)) -> Submission {
-    let spec = TaskDefinition {
+    let spec = TaskSpec {
         namespace: namespace.to_owned(),
         capabilities: vec!["private".to_owned()],
         input: Payload::Inline(SECRET.into()),
         labels: [("note".to_owned(), SECRET.to_owned())].into(),
-        ..TaskDefinition::default()
+        ..TaskSpec::default()
     };
     Submission::new(spec, nonce)
 }
@@ -123,7 +123,12 @@ fn requests(rng: &mut Rng, rogue: NodeId, victim: &Victim) -> Vec<Request> {
         Request::Worker(WorkerRequest::Poll(WorkPoll::new(agent, incarnation, 1, 0))),
         Request::Register(impostor),
         Request::Deregister(agent, incarnation),
-        Request::SetCapabilities { agent, incarnation, capabilities: Vec::<String>::new().into() },
+        Request::SetCapabilities {
+            agent,
+            incarnation,
+            capabilities: Vec::<String>::new().into(),
+            version: None,
+        },
         Request::SetLiveness(vec![LivenessChange { agent, incarnation, silent_ms: Some(60_000) }]),
         Request::Kv(vec![
             put(NAMESPACE_DEFAULT, "app/key", "own"),
@@ -148,7 +153,7 @@ fn requests(rng: &mut Rng, rogue: NodeId, victim: &Victim) -> Vec<Request> {
     ]
 }
 
-fn session_requests(rng: &mut Rng, layout: ShardLayout, victim: &Victim) -> [SessionRequest; 7] {
+fn session_requests(rng: &mut Rng, layout: ShardLayout, victim: &Victim) -> [SessionRequest; 6] {
     let &Victim { tasks: [task, _queued], token, .. } = victim;
     let all_keys = || StateQuery::After(String::new());
     let events = first_event("forged");
@@ -161,7 +166,6 @@ fn session_requests(rng: &mut Rng, layout: ShardLayout, victim: &Victim) -> [Ses
         SessionRequest::Configure(session(), SessionSettings::new(Some(60_000), None)),
         SessionRequest::Remove { session: session(), force: true },
         SessionRequest::Publish(Publication { task, token, events, drops: Vec::new() }),
-        SessionRequest::Events(session_events()),
         SessionRequest::Deliver(group, Delivery { from: group, messages }),
     ]
 }
@@ -176,6 +180,7 @@ pub(super) fn request_frame(
 ) -> Bytes {
     let mut all = requests(rng, rogue, victim);
     all.extend(session_requests(rng, layout, victim).map(Request::Session));
+    all.push(Request::Subscribe(id, Box::new(Topic::Events(session_events()))));
     let mut request = pick(rng, &all).unwrap_or(Request::Members);
     if rng.bernoulli(300_000) {
         let key = Idempotency::new(NAMESPACE_DEFAULT, &id.to_string(), Digest::default());

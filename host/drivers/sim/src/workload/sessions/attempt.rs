@@ -11,7 +11,7 @@ use quorate_types::service::Consistency::{Linearizable, Stale};
 use quorate_types::service::{StateQuery, TypedRequest, op};
 use quorate_types::session::Effects;
 use quorate_types::task_event::NewEvent;
-use quorate_types::task_info::LeasedTask;
+use quorate_types::view::LeaseGrant;
 use quorate_types::worker::{AttemptEnd, WorkerRequest};
 use quorate_types::workflow::{EntryContent, JournalEntry, JournalWrite, NewEntry, Wait};
 use quorate_types::{Payload, Reply, Request, RequestError, TaskId, Token};
@@ -54,7 +54,7 @@ struct Attempt {
     emitter: Emitter,
 }
 
-pub(super) async fn perform(api: Api, rng: Rng, LeasedTask { lease, spec, state, .. }: LeasedTask) {
+pub(super) async fn perform(api: Api, rng: Rng, LeaseGrant { lease, spec, state, .. }: LeaseGrant) {
     let Some(script) = Script::of(&spec.labels) else { return };
     let mut attempt = Attempt {
         api,

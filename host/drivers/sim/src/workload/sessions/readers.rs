@@ -1,4 +1,4 @@
-//! The readers of events and state. Each request or subscription goes to a random node, so that
+//! The readers of events and state. Each subscription goes to a random node, so that
 //! readers resume often.
 
 use std::sync::Arc;
@@ -6,28 +6,24 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
-use quorate_ledger::FEATURE_LEVEL_SESSIONS;
-use quorate_types::feature_level::FEATURE_LEVEL_STREAMS;
 use quorate_types::rng::Rng;
-use quorate_types::service::Consistency::{Linearizable, Stale};
+use quorate_types::service::Consistency::Linearizable;
 use quorate_types::service::{EventQuery, Page, StateQuery, StreamId, Topic, op};
 use quorate_types::session::{SessionId, StatePage};
 use quorate_types::task_event::TaskEvent;
-use quorate_types::{NodeService as _, Reply, RequestError, TaskId, TaskState};
+use quorate_types::{NodeService as _, RequestError, TaskId, TaskState};
 
-use super::{pause, send};
+use super::{is_final, pause, send};
 use crate::checkers::sessions::Transcript;
 use crate::checkers::sessions::script::{SESSIONS, Script, session_id};
 use crate::invariant::Invariant;
 use crate::runtime::SimRuntime;
 use crate::workload::Api;
 
-/// The leader holds a read for three seconds.
+/// The time in which a reader must find the leader.
 const READ_TIMEOUT_MS: u64 = 5_000;
 /// The longest pauses between pages: of a live reader, and of one that misses whole attempts.
 const PAUSES_MS_MAX: [u64; 2] = [10, 2_000];
-/// The share of reads that poll, as an older node's do.
-const POLLS_PPM: u32 = 250_000;
 /// A reader moves to another node after this many pages, or this long without one.
 const PAGES_MAX: u32 = 8;
 const IDLE_MAX: Duration = Duration::from_secs(1);
@@ -66,8 +62,7 @@ impl Readers {
     /// Checks a settled cluster. Adds readers that start only now, and lets all of them catch up.
     pub(crate) async fn check_final(mut self, api: &Api, rng: &mut Rng) {
         api.world().check(|checkers| checkers.sessions.end());
-        // A fault can leave the cluster at an older feature level, which refuses every read.
-        if api.world().has_violations() || !api.has_level(rng, FEATURE_LEVEL_SESSIONS) {
+        if api.world().has_violations() {
             return;
         }
 
@@ -95,15 +90,11 @@ fn check_page(api: &Api, query: &mut EventQuery, transcript: &mut Transcript, pa
     query.after = transcript.offset();
 }
 
-/// Adds a few pages to a transcript, through a subscription if the cluster has them.
+/// Adds a few pages to a transcript.
 async fn follow(api: &Api, rng: &mut Rng, query: &mut EventQuery, transcript: &mut Transcript) {
-    if !api.has_level(rng, FEATURE_LEVEL_STREAMS) || rng.bernoulli(POLLS_PPM) {
-        read_page(api, rng, query, transcript).await;
-        return;
-    }
     let Some(endpoint) = api.any(rng) else { return pause(rng, 400).await };
 
-    let topic = Topic::Events(EventQuery { consistency: Linearizable, ..query.clone() });
+    let topic = Topic::Events(query.clone());
     let mut pages = endpoint.handle.subscribe(topic, READ_TIMEOUT_MS);
     for _page in 0..PAGES_MAX {
         match SimRuntime::timeout(IDLE_MAX, pages.next()).await {
@@ -125,16 +116,12 @@ async fn stay_subscribed(api: Api, mut rng: Rng, session: SessionId, is_drained:
     let mut live = EventQuery { waits: true, ..query(StreamId::Session(session.clone()), 0) };
     let mut open = None;
     loop {
-        if open.is_none() && api.has_level(&mut rng, FEATURE_LEVEL_STREAMS) {
+        if open.is_none() {
             open = api.any(&mut rng).map(|endpoint| {
                 (endpoint.handle.subscribe(Topic::Events(live.clone()), READ_TIMEOUT_MS), endpoint)
             });
         }
         let Some((pages, endpoint)) = &mut open else {
-            if is_drained.load(Ordering::Relaxed) && !api.has_level(&mut rng, FEATURE_LEVEL_STREAMS)
-            {
-                return;
-            }
             pause(&mut rng, 400).await;
             continue;
         };
@@ -143,8 +130,8 @@ async fn stay_subscribed(api: Api, mut rng: Rng, session: SessionId, is_drained:
             Ok(Some(Ok(Page::Events(page)))) => check_page(&api, &mut live, &mut transcript, &page),
             Err(_idle) if api.is_open(endpoint) => {
                 if is_drained.load(Ordering::Relaxed) {
-                    let rest = op::task_events(query(live.stream.clone(), live.after));
-                    if matches!(send(&api, &mut rng, rest).await, Some(Ok(rest)) if rest.is_empty())
+                    let rest = query(live.stream.clone(), live.after);
+                    if matches!(read_once(&api, &mut rng, rest).await, Some(Ok(rest)) if rest.is_empty())
                     {
                         break;
                     }
@@ -159,31 +146,39 @@ async fn stay_subscribed(api: Api, mut rng: Rng, session: SessionId, is_drained:
     api.world().check(|checkers| checkers.sessions.check_transcript(&session, &transcript));
 }
 
-/// Adds the next page to a transcript, and returns its length. Like an older node, a follower
-/// reads stale pages, except at first and after a failure.
+/// Reads the first page of a subscription. Returns `None` if the node or its leader has failed.
+async fn read_once(
+    api: &Api,
+    rng: &mut Rng,
+    query: EventQuery,
+) -> Option<Result<Vec<TaskEvent>, RequestError>> {
+    let mut pages = api.any(rng)?.handle.subscribe(Topic::Events(query), READ_TIMEOUT_MS);
+    match SimRuntime::timeout(Duration::from_millis(READ_TIMEOUT_MS), pages.next()).await.ok()?? {
+        Ok(Page::Events(page)) => Some(Ok(page)),
+        Err(error) if is_final(&error) => Some(Err(error)),
+        Ok(_) | Err(_) => None,
+    }
+}
+
+/// Adds the next page to a transcript, and returns its length.
 async fn read_page(
     api: &Api,
     rng: &mut Rng,
     query: &mut EventQuery,
     transcript: &mut Transcript,
 ) -> Option<usize> {
-    let request = op::task_events(query.clone()).request;
-    match api.request_with_timeout(rng, "read events", request, READ_TIMEOUT_MS).await {
-        Some(Ok(Reply::TaskEvents(page))) => {
+    match read_once(api, rng, query.clone()).await {
+        Some(Ok(page)) => {
             check_page(api, query, transcript, &page);
-            query.consistency = if query.waits { Stale } else { Linearizable };
             return Some(page.len());
         }
         // Nothing expires within a run.
-        Some(Err(error @ (RequestError::Compacted(_) | RequestError::NotFound(_))))
-            if query.consistency == Linearizable =>
-        {
+        Some(Err(error)) => {
             api.world().report(Invariant::Events, format!("{query:?} was refused: {error}"));
         }
-        Some(Ok(_) | Err(_)) | None => {}
+        None => {}
     }
 
-    query.consistency = Linearizable;
     pause(rng, 400).await;
     None
 }
@@ -248,8 +243,7 @@ async fn read_state(api: &Api, rng: &mut Rng, session: &SessionId) -> Option<()>
     let StatePage { values, offset, .. } = send(api, rng, read).await?.unwrap_or_default();
 
     pause(rng, 1_000).await;
-    let read = op::task_events(query(StreamId::Session(session.clone()), offset));
-    let later = send(api, rng, read).await?;
+    let later = read_once(api, rng, query(StreamId::Session(session.clone()), offset)).await?;
     api.world().check(|checkers| match later {
         Ok(later) => checkers.sessions.history(session).check_read(since, &values, &later),
         Err(error) => Invariant::Events.violated(format!("{session} refused its offset: {error}")),

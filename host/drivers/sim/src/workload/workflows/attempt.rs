@@ -10,7 +10,7 @@ use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
 use quorate_types::rng::Rng;
 use quorate_types::service::{Consistency, op};
-use quorate_types::task_info::LeasedTask;
+use quorate_types::view::LeaseGrant;
 use quorate_types::workflow::{
     ENTRY_CANCEL, EntryContent, EntryKind, JournalEntry, JournalWrite, NewEntry, Wait,
 };
@@ -50,7 +50,7 @@ struct Attempt {
     after: u64,
 }
 
-pub(super) async fn perform(api: Api, rng: Rng, LeasedTask { lease, spec, .. }: LeasedTask) {
+pub(super) async fn perform(api: Api, rng: Rng, LeaseGrant { lease, spec, .. }: LeaseGrant) {
     let Some(program) = Program::of(&spec.labels) else { return };
     let (task, token) = (lease.task, lease.token);
     let mut attempt = Attempt { api, rng, task, token, journal: BTreeMap::new(), after: 0 };
