@@ -5,9 +5,10 @@
 //! A request is checked, in order, against the host allow-list (which blocks DNS rebinding), its
 //! bearer token, and its row of the route table, which starts with the role. `/healthz` and
 //! `/readyz` need no token and accept any host. Bodies have size and time limits. Connections,
-//! streams and blob bytes in flight are bounded, and new work passes admission control.
+//! streams and uploads in flight are bounded, and new work passes admission control. Responses
+//! share one budget of memory, and a client that stops reading is given up.
 //!
-//! `/v1` is stable. Its OpenAPI document is derived from the route table and the handlers' types.
+//! The OpenAPI document is derived from the route table and the handlers' types.
 
 #![forbid(unsafe_code)]
 

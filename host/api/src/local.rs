@@ -16,7 +16,7 @@ use quorate_types::http_egress::{
     Chunks, EgressError, EgressErrorKind, EgressRequest, EgressResponse, INTERNAL_URL, LocalApi,
 };
 use quorate_types::service::{BorrowedFuture, ReplyFuture, Source};
-use quorate_types::task_info::LeasedTask;
+use quorate_types::view::LeaseGrant;
 use quorate_types::{NodeService, Time};
 use tokio::sync::watch;
 
@@ -25,6 +25,7 @@ use crate::routes::router;
 use crate::server::access::HostedCaller;
 use crate::server::id_generator::IdGenerator;
 use crate::server::options::ApiOptions;
+use crate::server::response_budget::ResponseBudget;
 use crate::server::state::{Api, Shared};
 use crate::server::wire::lease_json;
 
@@ -36,7 +37,8 @@ pub fn local(
 ) -> Result<Arc<dyn LocalApi>, ServeError> {
     let ids = IdGenerator::new().map_err(ServeError::Entropy)?;
     let (open, closing) = watch::channel(false);
-    let api = Arc::new(Api::new(node, options, ids, closing));
+    let responses = ResponseBudget::new(&options);
+    let api = Arc::new(Api::new(node, options, ids, responses, closing));
     Ok(Arc::new(Local { router: router(Arc::clone(&api)), api, _open: open }))
 }
 
@@ -77,7 +79,7 @@ impl LocalApi for Local {
         })
     }
 
-    fn lease_json(&self, lease: LeasedTask) -> Bytes {
+    fn lease_json(&self, lease: LeaseGrant) -> Bytes {
         lease_json(lease, &self.api).into()
     }
 }

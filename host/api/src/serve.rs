@@ -1,6 +1,7 @@
-//! The accept loop: connection budget, TLS, header timeout and graceful shutdown.
+//! The accept loop: connection budget, TLS, timeouts and graceful shutdown.
 
 mod reset;
+mod send_timeout;
 mod startup;
 mod tls;
 
@@ -29,12 +30,14 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use self::reset::ResetOnCut;
+use self::send_timeout::SendTimeout;
 use self::startup::Routes;
 pub use self::startup::Startup;
 pub use self::tls::{Tls, TlsError};
 use crate::server::connection::{ConnectionBudget, Slot, over_budget};
 use crate::server::id_generator::IdGenerator;
 use crate::server::options::ApiOptions;
+use crate::server::response_budget::ResponseBudget;
 use crate::server::state::{Api, Closing};
 
 /// Time to receive request headers, counted from when the connection became idle. Closes both slow
@@ -108,7 +111,9 @@ async fn accept_loop(
 ) -> Result<(), ServeError> {
     let ids = IdGenerator::new().map_err(ServeError::Entropy)?;
     let (close, closing) = watch::channel(false);
-    let (budget, limit) = (ConnectionBudget::new(&options), options.connections_max);
+    let responses = ResponseBudget::new(&options);
+    let budget = ConnectionBudget::new(&options, Arc::clone(&responses));
+    let limit = options.connections_max;
     let routes = Arc::new(Routes::new(waiting_for, ids.trace()));
     let shared_options = Arc::new(options.clone());
     let connect = |slot| Connection {
@@ -121,7 +126,7 @@ async fn accept_loop(
     // Until `close`, any connection can bring its first request to `/v1/http`.
     let takes_requests = options.passthrough_connections.subscribe();
     let mut opened: Option<Arc<Api>> = None;
-    let mut started = node.map(|node| Api::new(node, options, ids, for_api)).fuse();
+    let mut started = node.map(|node| Api::new(node, options, ids, responses, for_api)).fuse();
     let mut connections = JoinSet::new();
     let mut warned: Option<Instant> = None;
     loop {
@@ -258,6 +263,10 @@ struct Connection {
 impl Connection {
     async fn serve(self, stream: TcpStream, mut closing: Closing) {
         let Self { routes, options, slot } = self;
+        if let Err(error) = send_timeout::configure(&stream, options.send_timeout) {
+            tracing::debug!(%error, "cannot set the socket's options");
+        }
+
         let socket = tokio::select! {
             biased;
             socket = tls::establish(options.tls.as_ref(), stream) => socket,
@@ -265,6 +274,7 @@ impl Connection {
         };
         let Some(socket) = socket else { return };
 
+        let socket = Box::new(SendTimeout::new(socket, slot.account.clone()));
         let is_close_delimited = Arc::new(AtomicBool::new(false));
         let socket = ResetOnCut::new(socket, Arc::clone(&is_close_delimited));
         let passthrough = OnceLock::new();

@@ -6,6 +6,8 @@ const TOKEN_KEY = "quorate.token";
 const READ_DEADLINE_MS = 4000;
 /** Time to wait for a node that does not answer at all. */
 const READ_TIMEOUT_MS = 10_000;
+/** The same for a write. A retry of many tasks takes several commits. */
+const WRITE_TIMEOUT_MS = 30_000;
 
 /** `caller` is the answer of `GET /v1/whoami`, or null while signed out. */
 export const session = { token: sessionStorage.getItem(TOKEN_KEY), caller: null };
@@ -21,6 +23,19 @@ export class ApiError extends Error {
     super(detail ?? `the node answered with status ${status}`);
     Object.assign(this, { status, next });
   }
+}
+
+/** For `catch`: turns a 404 into null. Any other error does not show that the record is gone. */
+export function unlessMissing(error) {
+  if (error.status !== 404) throw error;
+  return null;
+}
+
+function noAnswer(method) {
+  const next = method
+    ? "the change may have been made all the same; check that the node is running"
+    : "check that the node is running, or open the dashboard of another node";
+  throw new ApiError(0, { detail: "the node does not answer", next });
 }
 
 /** Escapes a name for a path. The browser would remove the names `.` and `..`. */
@@ -44,10 +59,9 @@ async function send(path, params, options) {
   // A header takes one character per byte, and a configured token may be any UTF-8 text.
   const bytes = String.fromCharCode(...new TextEncoder().encode(token));
   const headers = { authorization: `Bearer ${bytes}`, ...options.headers };
-  const response = await fetch(url, { ...options, headers, cache: "no-store" }).catch(() => {
-    const next = "check that the node is running, or open the dashboard of another node";
-    throw new ApiError(0, { detail: "the node does not answer", next });
-  });
+  const response = await fetch(url, { ...options, headers, cache: "no-store" }).catch(() =>
+    noAnswer(options.method),
+  );
   if (response.ok) return response;
   const error = new ApiError(response.status, await response.json().catch(() => ({})));
   if (error.status === 401 && session.caller && session.token === token) signOut(error.message);
@@ -62,35 +76,35 @@ function parse(text) {
   );
 }
 
-export async function getText(path, params) {
+/** Sends a request, and reads its whole response within `timeoutMs`. */
+async function exchange(path, params, options, timeoutMs) {
+  const response = await send(path, params, { ...options, signal: AbortSignal.timeout(timeoutMs) });
+  return response.text().catch(() => noAnswer(options.method));
+}
+
+export function getText(path, params) {
   const headers = { "quorate-deadline-ms": READ_DEADLINE_MS, "quorate-api-version": 2 };
-  return (
-    await send(path, params, { headers, signal: AbortSignal.timeout(READ_TIMEOUT_MS) })
-  ).text();
+  return exchange(path, params, { headers }, READ_TIMEOUT_MS);
 }
 
 export async function get(path, params) {
   return parse(await getText(path, params));
 }
 
-const json = (body) =>
-  body && { headers: { "content-type": "application/json" }, body: JSON.stringify(body) };
-
-/** Sends a write, and resolves once the cluster has committed it. */
-export async function post(path, params, body) {
-  const text = await (await send(path, params, { method: "POST", ...json(body) })).text();
+async function write(method, path, params, body, idempotencyKey) {
+  const headers = {
+    ...(body && { "content-type": "application/json" }),
+    ...(idempotencyKey && { "idempotency-key": idempotencyKey }),
+  };
+  const options = { method, headers, body: body && JSON.stringify(body) };
+  const text = await exchange(path, params, options, WRITE_TIMEOUT_MS);
   return text ? parse(text) : null;
 }
 
-/** Like `post`, for a write with a JSON body and no answer. */
-export async function put(path, body) {
-  await send(path, {}, { method: "PUT", ...json(body) });
-}
-
-/** Like `post`, for a `DELETE` with no answer. */
-export async function remove(path, params) {
-  await send(path, params, { method: "DELETE" });
-}
+/** Each sends a write, and resolves once the cluster has committed it. */
+export const post = (path, params, body, key) => write("POST", path, params, body, key);
+export const put = (path, body) => write("PUT", path, {}, body);
+export const remove = (path, params) => write("DELETE", path, params);
 
 /**
  * Yields the data of each server-sent event, and throws a `problem`. `EventSource` cannot send a

@@ -4,7 +4,7 @@
 
 import { isLimited, session, signIn, signOut } from "./api.js";
 import { h, svg, update } from "./dom.js";
-import { sentence } from "./format.js";
+import { date, sentence } from "./format.js";
 import { agents } from "./pages/agents.js";
 import { council } from "./pages/council.js";
 import { deployments } from "./pages/deployments.js";
@@ -177,13 +177,19 @@ async function refresh() {
     (content) => ({ content }),
     (error) => ({ error }),
   );
-  if (view !== current || turn !== view.turn) return;
+  // An overtaken refresh still reports its error, since the later ones may hang as well.
+  const isLatest = turn === view.turn;
+  if (view !== current || !(isLatest || (outcome.error && turn > view.shown))) return;
+  view.shown = turn;
+
   const [alerts, content] = root.querySelector("main").children;
-  update(alerts, outcome.error && notice("bad", describe(outcome.error)));
+  if (!outcome.error) view.readAt = Date.now() * 1000;
+  const age = view.readAt && `. The contents below are from ${date(view.readAt)}.`;
+  update(alerts, outcome.error && notice("bad", describe(outcome.error), age));
   content.classList.toggle("outdated", Boolean(outcome.error));
   if (!outcome.error) update(content, outcome.content);
   else if (!content.hasChildNodes()) update(content, heading(page.title));
-  view.timer = setTimeout(() => document.hidden || refresh(), REFRESH_MS);
+  if (isLatest) view.timer = setTimeout(() => document.hidden || refresh(), REFRESH_MS);
 }
 
 function leave() {
@@ -206,7 +212,7 @@ function showPage() {
     ],
   };
   const page = visiblePages().find((page) => page.name === route.path[0]) ?? missing;
-  current = { route, page, controller, turn: 0 };
+  current = { route, page, controller, turn: 0, shown: 0 };
   document.title = `${page.title} · Quorate`;
   if (previous?.path.join() === route.path.join() && previous.namespace === route.namespace) {
     // Only a filter or the cursor has changed, so the page keeps its focus.

@@ -155,12 +155,24 @@ export function facts(pairs) {
   );
 }
 
+/** A cell with more characters may break within a word. Shorter ones keep their column wide. */
+const UNBROKEN_LENGTH_MAX = 24;
+
+function cell(tag, attributes, content) {
+  const element = h(tag, attributes, content);
+  element.classList.toggle("long", element.textContent.length > UNBROKEN_LENGTH_MAX);
+  return element;
+}
+
 /** A table. A column is `[title, cell, class]`, and `key` identifies a row across refreshes. */
 export function table(rows, key, columns, whenEmpty) {
   if (!rows.length) return whenEmpty;
   const shown = columns.filter(Boolean);
-  const head = shown.map(([title, , style]) => h("th", { scope: "col", class: style }, title));
-  const cells = (row) => shown.map(([, cell, style]) => h("td", { class: style }, cell(row)));
+  const head = shown.map(([title, , style]) => cell("th", { scope: "col", class: style }, title));
+  const cells = (row) =>
+    shown.map(([title, value, style]) =>
+      cell("td", { class: style, "data-label": title }, value(row)),
+    );
   const body = rows.map((row) => h("tr", { "data-key": key(row) }, cells(row)));
   return h(
     "div.scroll",
@@ -240,25 +252,62 @@ function toast(kind, text) {
   const region = document.getElementById("toast");
   update(region, h(`p.notice.${kind}`, null, text));
   clearTimeout(toastTimer);
-  toastTimer = setTimeout(() => update(region), kind === "bad" ? 3 * TOAST_MS : TOAST_MS);
+  toastTimer = setTimeout(() => update(region), kind === "good" ? TOAST_MS : 3 * TOAST_MS);
 }
 
 /** An input of an action's dialog. */
 export const field = (label, attributes) =>
   h("label", null, label, h("input", { autocomplete: "off", ...attributes }));
 
-/** Resolves to the values of `fields` by name, or to null if the user goes back. */
-function ask(label, question, fields) {
+/** An action's outcome that is less than what the user asked for. */
+export const caveat = (text) => ({ kind: "warn", text });
+
+// `crypto.randomUUID` is missing from pages that are served over plain HTTP.
+const randomKey = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
+
+/**
+ * Asks `question`, and calls `submit` with the values of `fields` by name and an idempotency key.
+ * If that fails, the dialog stays open with the values and the error.
+ */
+function ask(label, question, fields, submit) {
+  const alerts = h("div.alerts");
+  const confirm = h("button.primary", null, label);
+  // A write that got no answer may have been made, so the same values keep their key.
+  const keys = new Map();
+
+  const onsubmit = async (event) => {
+    event.preventDefault();
+    const answers = Object.fromEntries(new FormData(form));
+    const text = JSON.stringify(answers);
+    if (!keys.has(text)) keys.set(text, randomKey());
+
+    confirm.disabled = true;
+    update(alerts, notice("info", "Waiting for the node…"));
+    const error = await submit(answers, keys.get(text));
+    confirm.disabled = false;
+
+    if (!error) close();
+    else if (dialog.open) update(alerts, notice("bad", describe(error)));
+    else toast("bad", describe(error));
+    // A node's refusal is kept under the key, and would be the answer to the next try too.
+    if (error?.status > 0 && error.status < 500) keys.delete(text);
+  };
+  const close = () => {
+    dialog.close();
+    dialog.remove();
+  };
+
   const form = h(
     "form",
-    { method: "dialog" },
+    { onsubmit },
     fields,
+    alerts,
     h(
       "div.actions",
       null,
       // Enter in a field presses the first submit button, which must not be this one.
-      h("button", { type: "button", onclick: () => dialog.close() }, "Go back"),
-      h("button.primary", { value: "yes" }, label),
+      h("button", { type: "button", onclick: close }, "Go back"),
+      confirm,
     ),
   );
   const dialog = h(
@@ -268,14 +317,9 @@ function ask(label, question, fields) {
     h("p", null, question),
     form,
   );
+  dialog.addEventListener("close", close);
   document.body.append(dialog);
   dialog.showModal();
-  return new Promise((resolve) => {
-    dialog.addEventListener("close", () => {
-      dialog.remove();
-      resolve(dialog.returnValue === "yes" ? Object.fromEntries(new FormData(form)) : null);
-    });
-  });
 }
 
 /** The buttons whose writes are in flight, which ignore further clicks. */
@@ -283,23 +327,32 @@ const busy = new WeakSet();
 
 /**
  * A button that needs `role`. It asks `question` if there is one, with the inputs that `fields`
- * returns, and passes their values to `run`. It then shows `done` or the error. `done` may be a
- * function of the result. A `refusal` disables the button, and says why.
+ * returns, and passes their values and an idempotency key to `run`. It then shows `done` or the
+ * error. `done` may be a function of the result, and may return a `caveat`. A `refusal` disables
+ * the button, and says why.
  */
 export function action(label, { question, fields, run, done, style, refusal, role = "operator" }) {
-  const onclick = async ({ currentTarget: button }) => {
-    if (busy.has(button)) return;
-    const answers = question ? await ask(label, question, fields?.()) : {};
-    if (!answers) return;
-    busy.add(button);
+  /** Resolves to the error, if there is one. */
+  const submit = async (answers, key) => {
     try {
-      const result = await run(answers);
-      toast("good", typeof done === "function" ? done(result) : done);
+      const result = await run(answers, key);
+      const outcome = typeof done === "function" ? done(result) : done;
+      toast(outcome.kind ?? "good", outcome.text ?? outcome);
+      return null;
     } catch (error) {
-      toast("bad", describe(error));
+      return error;
+    } finally {
+      dispatchEvent(new Event("refresh"));
     }
+  };
+  const onclick = async ({ currentTarget: button }) => {
+    if (question) return ask(label, question, fields?.(), submit);
+    if (busy.has(button)) return;
+
+    busy.add(button);
+    const error = await submit({});
     busy.delete(button);
-    dispatchEvent(new Event("refresh"));
+    if (error) toast("bad", describe(error));
   };
   const title = hasRole(role) ? refusal : `This action needs the ${role} role`;
   const disabled = Boolean(title);

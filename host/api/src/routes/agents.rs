@@ -7,8 +7,7 @@ pub(super) mod deployments;
 pub(super) mod exchange;
 pub(super) mod live_reports;
 pub(super) mod passthrough;
-mod poll;
-mod push;
+pub(super) mod poll;
 pub(super) mod registration;
 pub(super) mod secrets;
 pub(super) mod swarms;
@@ -67,11 +66,11 @@ pub(crate) async fn take(
     let reply = poll::await_work(&input.api, &input.access, worker, request, deadline_ms).await?;
 
     if let Reply::Work(work) = reply {
-        return Ok(Either::Left(Json(WorkBody::new(work, input.shape, &input.api))));
+        return Ok(Either::Left(Json(WorkBody::new(work, &input.api))));
     }
     let Reply::Leases(leases) = reply else {
         return Err(ApiError::unexpected("Leases"));
     };
     input.access.check_valid(&input.api)?;
-    Ok(Either::Right(Json(LeasesBody::new(leases, input.shape, &input.api))))
+    Ok(Either::Right(Json(LeasesBody::new(leases, &input.api))))
 }

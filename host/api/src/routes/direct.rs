@@ -62,7 +62,8 @@ impl Found<'_> {
     pub(crate) async fn answer(self, slot: &Slot, request: Request) -> Response {
         let Self { api, route, segment } = self;
         let run = move |access, trace, request| {
-            Box::pin(dispatch(route, Arc::clone(api), request, Some((access, trace, segment))))
+            let resolved = (access, trace, slot.account.clone(), segment);
+            Box::pin(dispatch(route, Arc::clone(api), request, Some(resolved)))
         };
         around(api, route.path, Some(route), Some(slot), request, run).await
     }

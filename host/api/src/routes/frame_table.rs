@@ -15,7 +15,7 @@ pub(crate) struct StreamRequest {
     pub(crate) audited: Audited,
 }
 
-pub(crate) const STREAM_REQUESTS: [StreamRequest; 12] = [
+pub(crate) const STREAM_REQUESTS: [StreamRequest; 13] = [
     StreamRequest { frame: "read", role: Role::Viewer, audited: Audited::Never },
     StreamRequest { frame: "watch", role: Role::Viewer, audited: Audited::Never },
     StreamRequest { frame: "unwatch", role: Role::Viewer, audited: Audited::Never },
@@ -28,6 +28,7 @@ pub(crate) const STREAM_REQUESTS: [StreamRequest; 12] = [
     StreamRequest { frame: "exchange", role: Role::Worker, audited: Audited::Never },
     StreamRequest { frame: "cancel", role: Role::Worker, audited: Audited::Never },
     StreamRequest { frame: "proxy", role: Role::Worker, audited: Audited::Never },
+    StreamRequest { frame: "broadcast", role: Role::Worker, audited: Audited::Never },
 ];
 
 impl StreamRequest {
@@ -45,6 +46,7 @@ impl StreamRequest {
             exchange,
             cancel,
             proxy,
+            broadcast,
         ] = STREAM_REQUESTS;
         match frame {
             ClientFrame::Read { .. } => read,
@@ -59,6 +61,7 @@ impl StreamRequest {
             ClientFrame::Exchange { .. } => exchange,
             ClientFrame::Cancel { .. } => cancel,
             ClientFrame::Proxy { .. } => proxy,
+            ClientFrame::Broadcast { .. } => broadcast,
         }
     }
 }

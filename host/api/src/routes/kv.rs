@@ -15,9 +15,10 @@ use quorate_types::kv::{
 };
 use quorate_types::limits::{KV_OPERATIONS_MAX, KV_VALUE_BYTES_MAX};
 use quorate_types::service::{TypedRequest, op};
-use quorate_types::{RequestError, ShardLayout};
+use quorate_types::{Request, RequestError, ShardLayout};
 
 use self::kv_conditions::query_condition;
+use super::blobs::screen_keys;
 use crate::server::answer::{Json, Tagged};
 use crate::server::preconditions::Conditional;
 use crate::server::request_id::RequestIdGuard;
@@ -60,7 +61,12 @@ pub(crate) async fn write_all(
         input.claim(identity).await?;
     }
     let given_id = identity.map(|identity| identity.request_id()).or(numbered);
-    let send = |request| input.request(request);
+    let send = |request: TypedRequest<Vec<KvResponse>>| async move {
+        if let Request::Kv(requests) = &request.request {
+            screen_keys(&input.api, &input.access, requests, input.deadline()).await?;
+        }
+        input.request(request).await
+    };
     let response = execute(&input.api, namespace, given_id, operations, send).await?;
 
     if let Some(audit) = input.audit_line() {

@@ -7,8 +7,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
 use bytes::Bytes;
 use quorate_types::http::{
-    DEADLINE_MS_MAX, HEADER_API_VERSION, HEADER_DEADLINE_MS, HEADER_LEADER, HEADER_PUSH_MS,
-    HEADER_TRACE, HEADER_WARNING, PUSH_MS_MAX,
+    DEADLINE_MS_MAX, HEADER_DEADLINE_MS, HEADER_LEADER, HEADER_TRACE, HEADER_WARNING,
 };
 use quorate_types::kv::LeaseId;
 use quorate_types::problem::Problem;
@@ -31,8 +30,8 @@ use crate::server::{ApiResult, Input};
 const TAGS_PATTERN: &str = r#"^(\*|(W/)?"[!#-~]*"(, ?(W/)?"[!#-~]*")*)$"#;
 
 /// The compatibility promise, as `GET /v1` and the document state it.
-pub(super) const STABILITY: &str = "/v1 is stable: a later release may add routes, parameters and \
-                                    fields, but removes and redefines none";
+pub(super) const STABILITY: &str = "A later release may add routes, parameters and fields, and its \
+                                    changelog lists any change that breaks a documented use";
 
 /// Each error status, with the name and description of its response.
 const PROBLEMS: [(u16, &str, &str); 17] = [
@@ -70,8 +69,8 @@ fn build() -> Value {
     let mut schemas = Schemas::new();
     let description = format!(
         "Every node serves this API. {STABILITY}.\n\nEvery operation also takes the headers in \
-         `components.parameters`: `{HEADER_DEADLINE_MS}`, `{HEADER_API_VERSION}` and \
-         `traceparent`.\n\nTexts are limited in bytes, which a schema cannot express. A longer \
+         `components.parameters`: `{HEADER_DEADLINE_MS}` and `traceparent`.\n\n\
+         Texts are limited in bytes, which a schema cannot express. A longer \
          one gets 413 with `limit_bytes`.\n\n`/v1/http/{{capability}}/{{path}}` passes any method, \
          query and headers to an agent, and so has no operation here."
     );
@@ -121,13 +120,7 @@ fn components(responses: &mut SchemaGenerator) -> Value {
     });
     // These headers belong to a client's transport, so the operations do not repeat them.
     let deadline = json!({ "type": "integer", "minimum": 1, "maximum": DEADLINE_MS_MAX });
-    let version = json!({ "type": "integer", "minimum": 1, "maximum": u32::MAX });
     for (name, description, schema) in [
-        (
-            HEADER_API_VERSION,
-            "With 2, responses have the fields that early clients reject.",
-            version,
-        ),
         (HEADER_DEADLINE_MS, "The milliseconds after which the node gives up with 504.", deadline),
         ("traceparent", "The W3C trace context. An invalid value is ignored.", text),
     ] {
@@ -353,12 +346,6 @@ fn header_parameters(route: &Route, has_events: bool) -> Vec<Value> {
             let tags = json!({ "type": "string", "pattern": TAGS_PATTERN });
             headers.push(parameter("header", name, description, tags));
         }
-    }
-    if route.path.ends_with("/exchange") {
-        let description =
-            "Keeps the response open for this long after its first work, to push more.";
-        let window = json!({ "type": "integer", "minimum": 1, "maximum": PUSH_MS_MAX });
-        headers.push(parameter("header", HEADER_PUSH_MS, description, window));
     }
     if has_events && route.params.iter().any(|param| param.name == "after") {
         let description = "Resumes a stream, and overrides `after`.";

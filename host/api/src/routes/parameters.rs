@@ -44,12 +44,13 @@ parameters! {
     ORDER: String = "order", "`id`, the default, or `newest` for the latest submission first.",
         one_of(&["id", "newest"]);
     ALL: bool = "all", "Selects every task that the route accepts.";
-    TREE: bool = "tree", "Also removes all descendants. A tree with an unfinished task stays.";
+    TREE: bool = "tree", "With `false`, the descendants stay. With `true`, a filter also reports the unfinished tasks that it matches.";
     ROOTS: bool = "roots", "Leaves out the children of other tasks.";
     WAITING: bool = "waiting",
         "Selects the tasks that wait for a signal, child, sleep or dependency, or all others.";
     PAUSED: bool = "paused", "Selects the paused runs, whose state is `retrying`.";
-    GRACE_MS: u64 = "grace_ms", "The time that a handler gets to compensate, milliseconds.",
+    CANCELLING: bool = "cancelling", "Selects the runs that have yet to compensate for a cancel.";
+    GRACE_MS: u64 = "grace_ms", "The time that a handler gets to compensate, milliseconds. Without it, there is no limit.",
         within(0, TIMER_MS_MAX);
     TASK_WAIT_MS: u64 = "wait_ms", "The time to wait for the end of a single task, milliseconds.",
         within(0, WAIT_MS_MAX);
@@ -80,7 +81,7 @@ parameters! {
 parameters! {
     SESSION_CAPABILITY: String = "capability", "Selects the sessions of this capability.";
     SESSION_SEARCH: String = "search", "Selects the names that contain this text, ignoring case.";
-    CANCEL_TURNS: bool = "force", "Cancels unfinished turns, which are otherwise a conflict.";
+    CANCEL_TURNS: bool = "force", "Cancels unfinished turns and their descendants, which are otherwise a conflict.";
     STATE_KEY: String = "key", "Selects this key of the state.";
     LAST_ITEMS: u64 = "last", "Returns only this many items from the end of the list in `key`.";
     LEASE_TOKEN: u64 = "token", "The lease's token.", required();
@@ -121,6 +122,7 @@ parameters! {
     AFTER_REVISION: Revision = "after", "Starts the watch after this revision.";
     LEASE: LeaseId = "lease", "Deletes the key when this lease ends.";
     HOLDER: LeaseId = "lease", "The lease that holds the lock or waits for it.", required();
+    FOR_WORKER: bool = "worker", "Selects the frames of a worker.";
     KEEP_PLACE: bool = "keep_place", "Leaves the lease in the queue when the request ends.";
     ABSENT: bool = "absent", "Requires that the key does not exist.";
     PRESENT: bool = "present", "Requires that the key exists.";

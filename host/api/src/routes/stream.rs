@@ -13,6 +13,7 @@ mod stream_socket;
 mod stream_submit;
 mod stream_weights;
 pub(super) mod stream_work;
+mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,22 +31,20 @@ use quorate_types::service::{Consistency, op};
 use quorate_types::stream_protocol::{
     ClientFrame, PROTOCOL, ProxyRequest, ServerFrame, read_frame, take_frame,
 };
-use quorate_types::{GroupId, RequestError, TaskSpec, TraceId};
+use quorate_types::{GroupId, RequestError, TaskSpec};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
 use self::stream_audit::BatchLines;
-use self::stream_socket::StreamError;
-pub(super) use self::stream_socket::run;
+use self::stream_socket::{Peer, Protocol, StreamError, run};
 use self::stream_weights::{read_reply_bytes, reply_bytes, weight};
 use self::stream_work::InFlight;
-use crate::server::access::Access;
+use self::worker::WorkerStream;
 use crate::server::admission::NewWork;
 use crate::server::answer::raw_answer;
-use crate::server::audit::{Origin, Transport};
 use crate::server::connection::Slot;
-use crate::server::outbox::{Outbox, put};
-use crate::server::{ApiError, ApiResult, Input, Shared};
+use crate::server::outbox::put;
+use crate::server::{ApiError, ApiResult, Input};
 
 /// Frames in flight per stream: four full log entries. A large request or reply counts as several
 /// frames, for 64 MiB in total.
@@ -73,13 +72,17 @@ pub(crate) async fn stream(input: &Input) -> ApiResult<Switching> {
             format!("send `Connection: upgrade` and `Upgrade: {PROTOCOL}`"),
         ));
     };
-    let (api, access, trace) = (Arc::clone(&input.api), input.access.clone(), input.trace);
-    let origin = Origin::new(Transport::Stream, &input.parts.extensions);
-    let permit = api.native_stream_permit()?;
+    let peer = Peer::of(input);
+    // The agents' registry bounds the workers, and the limit on connections their streams.
+    let permit =
+        (!worker::is_requested(input)?).then(|| input.api.native_stream_permit()).transpose()?;
     let slot = input.parts.extensions.get::<Arc<Slot>>().cloned();
     tokio::spawn(async move {
         match upgrade.await {
-            Ok(upgraded) => run(api, access, origin, trace, TokioIo::new(upgraded)).await,
+            Ok(upgraded) if permit.is_some() => {
+                run(Connection::new(peer), TokioIo::new(upgraded)).await
+            }
+            Ok(upgraded) => run(WorkerStream::upgraded(peer).await, TokioIo::new(upgraded)).await,
             Err(error) => tracing::debug!(%error, "stream upgrade failed"),
         }
         drop((permit, slot));
@@ -97,14 +100,10 @@ fn wants_stream(headers: &HeaderMap) -> bool {
 }
 
 struct Connection {
-    api: Shared,
-    access: Access,
-    outbox: Arc<Outbox>,
+    peer: Arc<Peer>,
     work: Arc<InFlight>,
     in_flight: Arc<Semaphore>,
     bound: Mutex<BTreeSet<(LeaseId, String)>>,
-    origin: Origin,
-    trace: TraceId,
 }
 
 /// Key-value requests that go to the node as one request.
@@ -132,13 +131,21 @@ struct Running {
     watches: BTreeMap<u64, tokio::task::AbortHandle>,
 }
 
-impl Connection {
-    fn new(api: Shared, access: Access, origin: Origin, trace: TraceId) -> Self {
-        let outbox = Arc::new(Outbox::default());
-        let work = Arc::new(InFlight::new(Arc::clone(&api), access.clone(), Arc::clone(&outbox)));
-        let permits = usize::try_from(IN_FLIGHT_MAX).unwrap_or(usize::MAX);
-        let in_flight = Arc::new(Semaphore::new(permits));
-        Self { api, access, outbox, work, in_flight, bound: Mutex::default(), origin, trace }
+impl Protocol for Connection {
+    fn peer(&self) -> &Peer {
+        &self.peer
+    }
+
+    fn has_requests(&self) -> bool {
+        self.work.has_requests()
+    }
+
+    fn farewell(&self, _error: &StreamError) -> Option<BytesMut> {
+        None
+    }
+
+    async fn on_closed(&self) {
+        self.revoke_bound().await;
     }
 
     async fn handle_frames(
@@ -151,7 +158,7 @@ impl Connection {
             let tasks = &mut running.requests;
             let mut message: ClientFrame = read_frame(&frame)?;
             let audit = stream_audit::line(self, &message);
-            if let Err(error) = stream_access::check(&self.access, &mut message) {
+            if let Err(error) = stream_access::check(&self.peer.access, &mut message) {
                 stream_audit::reject(audit, &error);
                 self.send(&stream_access::rejection(&message, error)?).await;
                 continue;
@@ -162,7 +169,8 @@ impl Connection {
                 let Some(permit) = permit else { return Ok(()) };
                 match request.check() {
                     Ok(()) => {
-                        let group = (request.group(self.api.node.layout()), is_gated(&request));
+                        let group =
+                            (request.group(self.peer.api.node.layout()), is_gated(&request));
                         let held = groups.get(&group).map_or(0, |batch| batch.bytes);
                         let bytes = frame.len().max(reply_bytes(&request));
                         if held > 0 && held + bytes > BATCH_BYTES {
@@ -198,6 +206,15 @@ impl Connection {
         self.flush(&mut groups, &mut running.requests);
         Ok(())
     }
+}
+
+impl Connection {
+    fn new(peer: Arc<Peer>) -> Arc<Self> {
+        let work = Arc::new(InFlight::new(Arc::clone(&peer)));
+        let permits = usize::try_from(IN_FLIGHT_MAX).unwrap_or(usize::MAX);
+        let in_flight = Arc::new(Semaphore::new(permits));
+        Arc::new(Self { peer, work, in_flight, bound: Mutex::default() })
+    }
 
     /// Acquires `weight` permits. Flushes the batches before blocking, or the permits that they
     /// hold would never be released.
@@ -222,12 +239,17 @@ impl Connection {
 
     async fn send_batch(self: Arc<Self>, batch: Batch, is_gated: bool) {
         let Batch { ids, requests, audit, timeout_ms, request_bytes, permits, .. } = batch;
-        let result = match stream_access::check_writer(&self.api, &self.access, timeout_ms).await {
+        let allowed = async {
+            super::blobs::screen_keys(&self.peer.api, &self.peer.access, &requests, timeout_ms)
+                .await?;
+            stream_access::check_writer(&self.peer.api, &self.peer.access, timeout_ms).await
+        };
+        let result = match allowed.await {
             Ok(left_ms) if is_gated => {
                 let work = (NewWork::KeyWrite, request_bytes);
-                self.api.request_admitted(work, op::kv(requests), left_ms).await
+                self.peer.api.request_admitted(work, op::kv(requests), left_ms).await
             }
-            Ok(left_ms) => self.api.request_raw(op::kv(requests), left_ms).await,
+            Ok(left_ms) => self.peer.api.request_raw(op::kv(requests), left_ms).await,
             Err(error) => Err(error),
         };
         audit.finish(&result);
@@ -260,6 +282,9 @@ impl Connection {
             ClientFrame::Kv { .. } => unreachable!("key-value frames are batched"),
             ClientFrame::Call { id, spec, key } => {
                 self.work.call(tasks, (id, weight), *spec, key).await;
+            }
+            ClientFrame::Broadcast { header, envelope, consistency } => {
+                self.work.broadcast(tasks, (header, weight), *envelope, consistency).await;
             }
             ClientFrame::Exchange { header, agent, exchange } => {
                 self.work.exchange(polls, (header, weight), agent, *exchange).await;
@@ -330,8 +355,8 @@ impl Connection {
         consistency: Consistency,
     ) -> ServerFrame {
         let request = op::kv_read(reads, consistency);
-        let visible = |one| stream_access::visible(&self.access, one);
-        let result = self.api.request_raw(request, bounded(timeout_ms)).await;
+        let visible = |one| stream_access::visible(&self.peer.access, one);
+        let result = self.peer.api.request_raw(request, bounded(timeout_ms)).await;
         let result = result.map(|(found, stale)| {
             (found.into_iter().map(|one| one.and_then(visible)).collect(), stale)
         });
@@ -343,14 +368,18 @@ impl Connection {
         (id, timeout_ms): (u64, u64),
         lease: LeaseId,
     ) -> ServerFrame {
-        let allowed =
-            stream_access::check_lease(&self.api, &self.access, lease, bounded(timeout_ms));
+        let allowed = stream_access::check_lease(
+            &self.peer.api,
+            &self.peer.access,
+            lease,
+            bounded(timeout_ms),
+        );
         if let Err(error) = allowed.await {
             return ServerFrame::Renewed(id, Err(error));
         }
         ServerFrame::Renewed(
             id,
-            self.api.request_raw(op::keep_alive(lease), bounded(timeout_ms)).await,
+            self.peer.api.request_raw(op::keep_alive(lease), bounded(timeout_ms)).await,
         )
     }
 
@@ -360,10 +389,19 @@ impl Connection {
         specs: Vec<TaskSpec>,
         bytes: usize,
     ) -> ServerFrame {
-        let allowed = stream_access::check_writer(&self.api, &self.access, bounded(timeout_ms));
+        let allowed =
+            stream_access::check_writer(&self.peer.api, &self.peer.access, bounded(timeout_ms));
         let result = match allowed.await {
             Ok(left_ms) => {
-                stream_submit::submit(&self.api, self.trace, specs, bytes, left_ms).await
+                stream_submit::submit(
+                    &self.peer.api,
+                    &self.peer.access,
+                    self.peer.trace,
+                    specs,
+                    bytes,
+                    left_ms,
+                )
+                .await
             }
             Err(error) => Err(error),
         };
@@ -371,7 +409,7 @@ impl Connection {
     }
 
     async fn watch(self: Arc<Self>, id: u64, watch: KvWatch) {
-        let mut source = self.api.node.kv_watch(watch);
+        let mut source = self.peer.api.node.kv_watch(watch);
         while let Some(changes) = source.next().await {
             self.send(&ServerFrame::Changed(id, changes)).await;
         }
@@ -385,8 +423,8 @@ impl Connection {
 
     /// Withholds a reply that is ready only after the token has ended.
     async fn put(&self, write: impl FnOnce(&mut BytesMut)) {
-        if self.work.has_valid_token() {
-            self.outbox.put(write).await;
+        if self.peer.has_valid_token() {
+            self.peer.outbox.put(write).await;
         }
     }
 
@@ -401,12 +439,13 @@ impl Connection {
             let operations = vec![KvOperation::Revoke(lease)];
             // Revoking is idempotent, so it needs no request id.
             let request = KvRequest { namespace, request_id: None, operations };
-            let group = request.group(self.api.node.layout());
+            let group = request.group(self.peer.api.node.layout());
             groups.entry(group).or_default().push(request);
         }
         let batch = groups.values().flat_map(|requests| requests.chunks(REVOKE_BATCH));
         for requests in batch {
-            let message = self.api.request_raw(op::kv(requests.to_vec()), REVOKE_TIMEOUT_MS).await;
+            let message =
+                self.peer.api.request_raw(op::kv(requests.to_vec()), REVOKE_TIMEOUT_MS).await;
             if let Err(error) = message {
                 tracing::info!(%error, "cannot revoke a closed stream's leases; they will expire");
             }

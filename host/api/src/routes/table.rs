@@ -23,8 +23,8 @@ use super::plugins::{self, policies};
 use super::row::route;
 use super::stream::{self, stream_fallback};
 use super::tasks::{
-    self, journal, listing, queues, quotas, remove, schedules, select, sessions, submit,
-    task_events, task_output, task_wait, task_watch, tickets,
+    self, journal, listing, queues, quotas, remove, remove_session, schedules, select, sessions,
+    submit, task_events, task_output, task_wait, task_watch, tickets,
 };
 use super::{blobs, openapi};
 use crate::server::admission::NewWork;
@@ -54,8 +54,8 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Post "/v1/tasks:wait", VIEWER, Body, task_wait::wait(body),
         "SSE: each of the tasks once it has ended: {ids, wait_ms}").effect(Effect::Read).names_leader(),
     route!(Get "/v1/tasks", VIEWER, Namespace, listing::list(), "list tasks")
-        .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ROOTS, WAITING, PAUSED, TASK_KEY, ORDER, LIMIT,
-            CURSOR, CONSISTENCY])
+        .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ROOTS, WAITING, PAUSED, CANCELLING, TASK_KEY,
+            ORDER, LIMIT, CURSOR, CONSISTENCY])
         .repeatable(&["label", "capability"]),
     route!(Get "/v1/tasks/{id}", VIEWER, Task, listing::one(), "get a task").params(&[CONSISTENCY]),
     route!(Get "/v1/tasks/{id}/why", VIEWER, Task, tasks::why(),
@@ -77,7 +77,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Post "/v1/tasks/{id}/defer", WORKER, Task, attempts::defer_task(body),
         "try a task again later, without using up an attempt: {token, delay_ms, reason}"),
     route!(Post "/v1/tasks/{id}/pause", WORKER, Task, attempts::pause(body),
-        "pause a run that cannot go on: {token, reason}"),
+        "pause a run that cannot go on: {token, reason, until_retry}"),
     route!(Post "/v1/tasks:cancelling", WORKER, Body, attempts::cancelling(body),
         "find the tasks that are being cancelled: {ids}").effect(Effect::Read),
     route!(Post "/v1/tasks/{id}/progress", WORKER, Task, attempts::progress(body),
@@ -89,15 +89,15 @@ pub(crate) static ROUTES: &[Route] = &[
         .effect(Effect::Liveness),
     route!(Post "/v1/tasks/{id}/retry", OPERATOR, Task, select::retry(),
         "queue a dead-lettered, cancelled or retrying task again").params(&[FROM_STEP]),
-    route!(Delete "/v1/tasks/{id}", OPERATOR, Task, select::remove(),
-        "remove a finished task"),
+    route!(Delete "/v1/tasks/{id}", OPERATOR, Task, remove::one(),
+        "remove a finished task and all its descendants").params(&[TREE]),
     route!(Delete "/v1/tasks/{id}/tree", OPERATOR, Task, remove::tree(),
-        "remove a finished task and all its descendants"),
+        "remove a finished task and all its descendants, and count them"),
     route!(Post "/v1/tasks:retry", OPERATOR, Namespace, select::retry_matching(),
         "retry the matching tasks, by default all dead letters")
         .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, PAUSED]).repeatable(&["label", "capability"]),
     route!(Post "/v1/tasks:remove", OPERATOR, Namespace, remove::matching(),
-        "remove the matching finished tasks")
+        "remove the matching finished tasks and their descendants")
         .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ALL, TREE])
         .repeatable(&["label", "capability"]),
     route!(Post "/v1/tasks:cancel", OPERATOR, Namespace, select::cancel_matching(),
@@ -148,8 +148,8 @@ pub(crate) static ROUTES: &[Route] = &[
         "get a ticket for a browser: {ttl_ms, allow, signals}").effect(Effect::Read),
     route!(Post "/v1/sessions/{capability}/{name}/settings", WORKER, Namespace, sessions::configure(body),
         "change a session's settings: {idle_ms, events_ms}").audited(Audited::Always),
-    route!(Delete "/v1/sessions/{capability}/{name}", OPERATOR, Namespace, sessions::remove(),
-        "delete a session with its state and events").params(&[CANCEL_TURNS]),
+    route!(Delete "/v1/sessions/{capability}/{name}", OPERATOR, Namespace, remove_session::remove(),
+        "delete a session with its state, events, turns and their descendants").params(&[CANCEL_TURNS]),
 
     route!(Get "/v1/queues", VIEWER, Namespace, queues::list(),
         "list the queues with their depth and oldest age").params(&[LIMIT, CURSOR, CONSISTENCY]),
@@ -268,10 +268,10 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Post "/v1/swarms/{name}/call", WORKER, Namespace, swarms::call(Recipients::Leader),
         "call the swarm's leader with the body").params(MESSAGE).bytes().effect(Effect::Call),
 
-    route!(Put "/v1/blobs", WORKER, Cluster, blobs::put(), "store the body and return its sha256")
-        .shared().bytes().preconditions(),
-    route!(Post "/v1/blobs", WORKER, Cluster, blobs::put(), "the same as PUT")
-        .shared().bytes().preconditions(),
+    route!(Put "/v1/blobs", WORKER, Filter, blobs::put(), "store the body and return its sha256")
+        .bytes().preconditions(),
+    route!(Post "/v1/blobs", WORKER, Filter, blobs::put(), "the same as PUT")
+        .bytes().preconditions(),
     route!(Get "/v1/blobs/{sha256}", VIEWER, Cluster, blobs::get(),
         "get a blob (HEAD: its existence and length)").shared().preconditions()
         .variable::<Digest>(),
@@ -332,7 +332,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Get "/v1/whoami", VIEWER, Cluster, whoami::whoami(),
         "get the name, role and namespaces of the request's token").shared().for_calls(),
     route!(Post "/v1/tokens", ADMIN, Cluster, tokens::create(body),
-        "issue an API token: {name, role or call_only, namespaces, ttl_ms} or {name, backup_only, ttl_ms}"),
+        "issue an API token: {name, role or call_only, namespaces, ttl_ms} or {name, backup_only or metrics_only, ttl_ms}"),
     route!(Get "/v1/tokens", ADMIN, Cluster, tokens::list(), "list API tokens").params(&[CONSISTENCY]),
     route!(Delete "/v1/tokens/{name}", ADMIN, Cluster, tokens::revoke(),
         "revoke an API token, and end its streams"),
@@ -420,7 +420,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Get "/v1/gossip/{*key}", VIEWER, Namespace, gossip::one(),
         "get a gossip key from this node: {values, clock}"),
     route!(Put "/v1/gossip/{*key}", WORKER, Namespace, gossip::put(),
-        "store the body as a sibling, or in place of the values read with clock; needs no quorum")
+        "store the body in place of the node's values, or those read with clock; needs no quorum")
         .params(&[CLOCK, LWW, TTL_MS]).bytes().without_quorum(),
     route!(Delete "/v1/gossip/{*key}", WORKER, Namespace, gossip::delete(),
         "delete the values read with clock, by default all that this node holds").params(&[CLOCK])
@@ -464,16 +464,16 @@ pub(crate) static ROUTES: &[Route] = &[
 
     route!(Get "/v1/stream", VIEWER, Cluster, stream::stream(),
         "Upgrade: quorate/1, the native stream of CBOR frames; each frame names its namespace")
-        .shared(),
+        .shared().params(&[FOR_WORKER]),
     // As after an upgrade, the frame has its own role, namespace and request id.
     route!(Post "/v1/stream", VIEWER, Cluster, stream_fallback::frame(),
         "one frame of the native stream, for a proxy that passes no upgrade on")
-        .shared().bytes().effect(Effect::Read),
+        .shared().params(&[FOR_WORKER]).bytes().effect(Effect::Read).rechecks_token(),
     route!(Get HEALTH_PATH, ANYONE, Cluster, node::healthz(),
         "liveness check (needs no token)").lenient(),
     route!(Get READY_PATH, ANYONE, Cluster, node::readyz(),
         "readiness check: a leader is reachable and the node has caught up (503 says why not)")
         .lenient(),
     route!(Get "/metrics", VIEWER, Cluster, node::metrics(),
-        "Prometheus text format 0.0.4").params(&[node::SCOPE]).lenient(),
+        "Prometheus text format 0.0.4").params(&[node::SCOPE]).lenient().for_metrics(),
 ];

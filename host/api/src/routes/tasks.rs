@@ -4,10 +4,12 @@ pub(super) mod effects;
 mod forest;
 pub(super) mod journal;
 pub(super) mod listing;
+mod lost_packs;
 mod queued;
 pub(super) mod queues;
 pub(super) mod quotas;
 pub(super) mod remove;
+pub(super) mod remove_session;
 pub(super) mod schedules;
 pub(super) mod select;
 pub(super) mod sessions;
@@ -112,7 +114,13 @@ pub(crate) async fn complete(input: &Input, body: Complete) -> ApiResult<NoConte
     let id = input.id()?;
     let Complete { token, result, state, append, events } = body;
     check_payload(input, "the result", &result).await?;
-    let leased = LeasedTask { api: &input.api, task: id, token, deadline_ms: input.deadline() };
+    let leased = LeasedTask {
+        api: &input.api,
+        access: &input.access,
+        task: id,
+        token,
+        deadline_ms: input.deadline(),
+    };
     let effects = leased.checked_effects(state, append, events).await?;
     if effects.is_none() {
         return input.commit(Request::Complete(id, token, result)).await;

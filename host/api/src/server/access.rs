@@ -2,8 +2,10 @@
 
 mod freshness;
 mod jwt;
+mod narrowing;
 pub(crate) mod ticket;
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -18,7 +20,8 @@ use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt as _, StreamBody};
 use quorate_types::ErrorCode;
 use quorate_types::access::{
-    ADMIN_ACTOR, Role, TokenInfo, hash_backup_secret, hash_call_secret, hash_secret,
+    ADMIN_ACTOR, Role, TokenInfo, hash_backup_secret, hash_call_secret, hash_metrics_secret,
+    hash_secret,
 };
 use quorate_types::problem::{PERMISSION_DENIED, Problem, ProblemKind};
 use quorate_types::ticket::{TICKET_PREFIX, TicketClaims, TicketIssuer};
@@ -26,6 +29,7 @@ use quorate_types::{Digest, GroupId, Request, RequestError, Time, parse};
 use tokio::time::Instant;
 
 pub(crate) use self::freshness::Freshness;
+pub(crate) use self::narrowing::Narrowing;
 use crate::server::options::Secret;
 use crate::server::route::{Route, Scope};
 use crate::server::{Api, ApiError, Shared};
@@ -56,6 +60,8 @@ pub(crate) enum Access {
     /// The holder of a token for calls only, with the token's hash and capabilities. The caller has
     /// no role.
     CallOnly(Arc<(Digest, TokenInfo)>, Arc<BTreeSet<String>>),
+    /// The holder of a token for metrics only, with the token's hash. The caller has no role.
+    Metrics(Arc<(Digest, TokenInfo)>),
     /// The holder of an issued token, with the token's hash.
     Token(Arc<(Digest, TokenInfo)>),
     /// The holder of a JWT, with the fingerprint of the key that signed it.
@@ -64,6 +70,8 @@ pub(crate) enum Access {
     Ticket(Arc<TicketClaims>),
     /// A worker that this node hosts.
     Hosted(Arc<TokenInfo>),
+    /// Another caller, and the lesser rights that a [`Narrowing`] has left it.
+    Narrowed(Arc<(Self, TokenInfo)>),
 }
 
 /// The extension of a request that a hosted worker has made. No request from a socket has one.
@@ -152,10 +160,17 @@ impl Access {
 
     fn look_up_call_only(api: &Api, token: &str) -> Result<Option<Self>, ApiError> {
         let hash = hash_call_secret(token.as_bytes());
-        let Some(info) = api.node.token(&hash) else { return Ok(None) };
+        let Some(info) = api.node.token(&hash) else { return Self::look_up_metrics(api, token) };
         let Some(capabilities) = api.node.token_capabilities(&hash) else { return Ok(None) };
         check_unexpired(api, &info)?;
         Ok(Some(Self::CallOnly(Arc::new((hash, info)), capabilities)))
+    }
+
+    fn look_up_metrics(api: &Api, token: &str) -> Result<Option<Self>, ApiError> {
+        let hash = hash_metrics_secret(token.as_bytes());
+        let Some(info) = api.node.token(&hash) else { return Ok(None) };
+        check_unexpired(api, &info)?;
+        Ok(Some(Self::Metrics(Arc::new((hash, info)))))
     }
 
     pub(crate) async fn authenticate(api: &Api, token: Option<&str>) -> Result<Self, ApiError> {
@@ -201,8 +216,9 @@ impl Access {
     /// Whether the caller depends on a token that the cluster can revoke.
     fn is_issued(&self) -> bool {
         match self {
-            Self::Token(_) | Self::Backup(_) | Self::CallOnly(..) => true,
+            Self::Token(_) | Self::Backup(_) | Self::CallOnly(..) | Self::Metrics(_) => true,
             Self::Ticket(claims) => matches!(claims.issuer, TicketIssuer::Token(_)),
+            Self::Narrowed(caller) => caller.0.is_issued(),
             Self::Anonymous | Self::Admin(_) | Self::Jwt(_) | Self::Hosted(_) => false,
         }
     }
@@ -217,9 +233,11 @@ impl Access {
             Self::Admin(hash) => Ok(TicketIssuer::Admin(Secret::alias(hash))),
             Self::Token(token) => Ok(TicketIssuer::Token(token.0)),
             Self::Jwt(token) => Ok(TicketIssuer::Jwt(token.0)),
+            Self::Narrowed(caller) => caller.0.ticket_issuer(),
             Self::Anonymous
             | Self::Backup(_)
             | Self::CallOnly(..)
+            | Self::Metrics(_)
             | Self::Ticket(_)
             | Self::Hosted(_) => Err(denied("a ticket needs a token with a role")),
         }
@@ -230,8 +248,10 @@ impl Access {
             Self::Token(token)
             | Self::Backup(token)
             | Self::CallOnly(token, _)
+            | Self::Metrics(token)
             | Self::Jwt(token) => Some(&token.1),
             Self::Hosted(token) => Some(token),
+            Self::Narrowed(caller) => Some(&caller.1),
             Self::Anonymous | Self::Admin(_) | Self::Ticket(_) => None,
         }
     }
@@ -250,6 +270,13 @@ impl Access {
             return Some(claims.session.namespace());
         }
         self.token()?.namespaces.first().map(String::as_str)
+    }
+
+    /// The namespaces that the caller is limited to, or `None` if it is not limited.
+    pub(crate) fn namespaces(&self) -> Option<Cow<'_, BTreeSet<String>>> {
+        let home = self.home_namespace()?;
+        let of_token = self.token().map(|token| Cow::Borrowed(&token.namespaces));
+        Some(of_token.unwrap_or_else(|| Cow::Owned([home.to_owned()].into())))
     }
 
     pub(crate) fn is_limited(&self) -> bool {
@@ -271,10 +298,22 @@ impl Access {
                 return Err(denied(&format!("token `{}` may only take backups", token.1.name)));
             }
             Self::CallOnly(token, capabilities) => return Err(only_calls(&token.1, capabilities)),
+            Self::Metrics(token) => {
+                return Err(denied(&format!("token `{}` may only read metrics", token.1.name)));
+            }
             Self::Ticket(_) => return Err(ticket::refuses(what)),
             Self::Admin(_) => Role::Admin,
             Self::Token(token) | Self::Jwt(token) => token.1.role,
             Self::Hosted(token) => token.role,
+            Self::Narrowed(caller) if caller.1.role < needed => {
+                caller.0.check_role(needed, what)?;
+                return Err(denied(&format!(
+                    "this MCP server has the role {}, but {what} needs {needed}; its user can \
+                     start it with `quorate mcp --role {needed}`",
+                    caller.1.role
+                )));
+            }
+            Self::Narrowed(caller) => caller.1.role,
         };
         // Each role includes those before it.
         if role >= needed {
@@ -308,6 +347,12 @@ impl Access {
     pub(crate) fn outside_namespaces(&self, reason: &str) -> RequestError {
         let own = self.token().into_iter().flat_map(|token| &token.namespaces);
         let own = own.map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
+        if matches!(self, Self::Narrowed(caller) if !caller.0.is_limited()) {
+            return denied(&format!(
+                "this MCP server is limited to namespace {own}, but {reason}; its user can start \
+                 it with `quorate mcp --all-namespaces`"
+            ));
+        }
         denied(&format!("token `{}` is limited to namespace {own}, but {reason}", self.actor()))
     }
 
@@ -318,6 +363,9 @@ impl Access {
             return ticket::check_route(claims, Some(route));
         }
         if route.for_backups && matches!(self, Self::Backup(_)) {
+            return Ok(());
+        }
+        if route.for_metrics && matches!(self, Self::Metrics(_)) {
             return Ok(());
         }
         if route.for_calls && self.call_only().is_some() {
@@ -338,7 +386,8 @@ impl Access {
         api: &Api,
         deadline_ms: u64,
     ) -> Result<(), ApiError> {
-        let Self::Admin(hash) = self else { return Ok(()) };
+        let caller = if let Self::Narrowed(caller) = self { &caller.0 } else { self };
+        let Self::Admin(hash) = caller else { return Ok(()) };
         if let Some(secret) = api.options.token.secret_of(hash) {
             api.request(Request::ReadBarrier(vec![GroupId::SYSTEM]), deadline_ms).await?;
             if api.node.rotation().is_some_and(|it| it.retired.contains(&secret)) {
@@ -373,9 +422,13 @@ impl Access {
                 return Err(unauthorized(REPLACED));
             }
             Self::Anonymous | Self::Admin(_) | Self::Hosted(_) => return Ok(()),
+            Self::Narrowed(caller) => return caller.0.check_valid(api),
             Self::Ticket(claims) => return ticket::check_valid(api, claims),
             Self::Jwt(token) => return jwt::check_valid(api, &token.0, &token.1),
-            Self::Token(token) | Self::Backup(token) | Self::CallOnly(token, _) => token,
+            Self::Token(token)
+            | Self::Backup(token)
+            | Self::CallOnly(token, _)
+            | Self::Metrics(token) => token,
         };
         let revoked = || unauthorized(format!("token `{}` was revoked", token.1.name));
         check_unexpired(api, &api.node.token(&token.0).ok_or_else(revoked)?)

@@ -3,14 +3,14 @@
 
 pub(crate) use axum::Json;
 use axum::http::StatusCode;
-use axum::http::header::{ETAG, LOCATION};
+use axum::http::header::{CONTENT_TYPE, ETAG, LOCATION};
 pub(crate) use axum::response::NoContent;
 use axum::response::{IntoResponse, Response};
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::Serialize;
 
-use crate::server::operation::Operation;
-use crate::server::{ApiResult, Input};
+use crate::server::operation::{JSON, Operation};
+use crate::server::{ApiError, ApiResult, Input};
 
 /// A successful response.
 pub(crate) trait Answer: IntoResponse {
@@ -59,6 +59,31 @@ pub(crate) use raw_answer;
 impl<T: Serialize + JsonSchema> Answer for Json<T> {
     fn describe(operation: &mut Operation<'_>) {
         operation.json::<T>(200, "Success.");
+    }
+}
+
+/// Like [`Json`], for a body of many megabytes. A buffer that grew to that size by doubling would
+/// take twice the memory that the response is charged for.
+pub(crate) struct LargeJson<T> {
+    pub(crate) body: T,
+    /// The size of the body's values, before they are escaped.
+    pub(crate) content_bytes: usize,
+}
+
+impl<T: Serialize> IntoResponse for LargeJson<T> {
+    fn into_response(self) -> Response {
+        // This is enough for base64, or for escaping a third of the text.
+        let mut json = Vec::with_capacity(self.content_bytes / 3 * 4 + 1024);
+        match serde_json::to_writer(&mut json, &self.body) {
+            Ok(()) => ([(CONTENT_TYPE, JSON)], json).into_response(),
+            Err(_not_json) => ApiError::unexpected("a JSON body").into_response(),
+        }
+    }
+}
+
+impl<T: Serialize + JsonSchema> Answer for LargeJson<T> {
+    fn describe(operation: &mut Operation<'_>) {
+        Json::<T>::describe(operation);
     }
 }
 

@@ -23,6 +23,10 @@ use crate::server::state::Api;
 /// A large body gets more time than the configured timeout, at this rate.
 const BODY_BYTES_PER_SECOND_MIN: u64 = 256 << 10;
 
+/// Once this much of a body has arrived, its buffer gets the full size. Each further doubling would
+/// copy all earlier bytes at once, and delay the other requests on the thread.
+const GROWN_BYTES_MAX: u64 = 256 << 10;
+
 /// Time spent draining a rejected body. Closing a connection with unread bytes resets it, and the
 /// client would see the reset instead of the error.
 const LINGER: Duration = Duration::from_secs(2);
@@ -71,10 +75,17 @@ pub(crate) async fn read(
         let problem = Problem::new(ProblemKind::Timeout, detail, next);
         ApiError::from(problem).with_code_and_status(ErrorCode::BodyTooSlow, 408)
     };
-    tokio::time::timeout(timeout, collect(body, what, limit)).await.map_err(late)?
+    tokio::time::timeout(timeout, collect(body, what, declared_length, limit))
+        .await
+        .map_err(late)?
 }
 
-async fn collect(mut body: Body, what: &str, limit: u64) -> Result<Bytes, ApiError> {
+async fn collect(
+    mut body: Body,
+    what: &str,
+    declared_length: u64,
+    limit: u64,
+) -> Result<Bytes, ApiError> {
     let mut whole = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| {
@@ -86,6 +97,11 @@ async fn collect(mut body: Body, what: &str, limit: u64) -> Result<Bytes, ApiErr
         if got > limit {
             drain(&mut body).await;
             return Err(too_large(what, got, limit));
+        }
+
+        if got > GROWN_BYTES_MAX {
+            let rest = usize::try_from(declared_length).unwrap_or(0).saturating_sub(whole.len());
+            whole.reserve(rest);
         }
         whole.extend_from_slice(&data);
     }
@@ -106,9 +122,11 @@ pub(crate) async fn check_absent(
         return Ok(());
     }
     let bytes = read(api, headers, body, "the body", api.options.json_bytes_max).await?;
-    let content = parse::strip_bom_bytes(&bytes).iter().filter(|byte| !byte.is_ascii_whitespace());
-    let content: Vec<u8> = content.copied().take(8).collect();
-    if matches!(content.as_slice(), b"" | b"{}" | b"null") {
+    let is_empty = |text: &str| {
+        let content: String = text.chars().filter(|c| !c.is_ascii_whitespace()).take(8).collect();
+        matches!(content.as_str(), "" | "{}" | "null")
+    };
+    if parse::text(&bytes).is_ok_and(|text| is_empty(&text)) {
         return Ok(());
     }
     let next = "remove the body; GET /v1 lists the query parameters of each route";

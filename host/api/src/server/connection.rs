@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::extract::Request;
+use axum::http::Extensions;
 use axum::http::header::{CONTENT_TYPE, UPGRADE};
 use axum::response::{IntoResponse as _, Response};
 use parking_lot::Mutex;
@@ -18,6 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::server::error::ApiError;
 use crate::server::options::ApiOptions;
+use crate::server::response_budget::{Account, ResponseBudget};
 
 /// An eighth of the slots, up to this many, is kept for ordinary requests.
 const REQUEST_SLOTS_MAX: usize = 256;
@@ -34,18 +36,20 @@ pub(crate) struct ConnectionBudget {
     connections: Arc<Semaphore>,
     streams: Arc<Semaphore>,
     surplus: Arc<Semaphore>,
+    responses: Arc<ResponseBudget>,
     /// Whether a new connection is waiting for a surplus one to close.
     crowded: watch::Sender<bool>,
 }
 
 impl ConnectionBudget {
-    pub(crate) fn new(options: &ApiOptions) -> Self {
+    pub(crate) fn new(options: &ApiOptions, responses: Arc<ResponseBudget>) -> Self {
         let permits = |count: usize| Arc::new(Semaphore::new(count.min(Semaphore::MAX_PERMITS)));
         let all = options.connections_max;
         Self {
             connections: permits(all),
             streams: permits(all - (all / 8).min(REQUEST_SLOTS_MAX)),
             surplus: permits(options.surplus_max),
+            responses,
             crowded: watch::Sender::new(false),
         }
     }
@@ -66,6 +70,7 @@ impl ConnectionBudget {
         }
         Arc::new(Slot {
             client,
+            account: self.responses.account(),
             _connection: permit,
             streams: Arc::clone(&self.streams),
             stream: Mutex::new(None),
@@ -82,6 +87,7 @@ impl ConnectionBudget {
 /// route that takes over the socket must keep it.
 pub(crate) struct Slot {
     pub(crate) client: SocketAddr,
+    pub(crate) account: Account,
     _connection: Option<OwnedSemaphorePermit>,
     streams: Arc<Semaphore>,
     /// Held from a streaming response until the next request.
@@ -92,6 +98,10 @@ pub(crate) struct Slot {
 impl Slot {
     pub(crate) fn of(request: &Request) -> Option<Arc<Self>> {
         request.extensions().get().cloned()
+    }
+
+    pub(crate) fn among(extensions: &Extensions) -> Option<&Self> {
+        extensions.get::<Arc<Self>>().map(Arc::as_ref)
     }
 
     /// Whether the connection is beyond the budget, and must close after its response.

@@ -32,7 +32,11 @@ impl ApiError {
 
     /// A server-side limit was reached. The status is 503: the caller's rate is not at fault.
     pub(crate) fn overloaded(what: &str) -> Self {
-        let error = RequestError::Busy { what: what.to_owned(), retry_after_ms: 1000 };
+        Self::unavailable(RequestError::Busy { what: what.to_owned(), retry_after_ms: 1000 })
+    }
+
+    /// An error with the status 503, whatever its kind.
+    pub(crate) fn unavailable(error: RequestError) -> Self {
         Self::from(Problem { status: 503, ..Problem::from(error) })
     }
 

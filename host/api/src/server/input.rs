@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use quorate_types::TraceId;
 use quorate_types::access::Role;
 use quorate_types::http::{
-    DEADLINE_MS_MAX, HEADER_API_VERSION, HEADER_DEADLINE_MS, HEADER_LEADER, HEADER_WARNING,
-    capability_warning, name_of_segment,
+    DEADLINE_MS_MAX, HEADER_DEADLINE_MS, HEADER_LEADER, HEADER_WARNING, capability_warning,
+    name_of_segment,
 };
 use quorate_types::kv::key::check_namespace;
 use quorate_types::kv::{KvRead, KvReadResult};
@@ -25,11 +25,13 @@ use serde::de::DeserializeOwned;
 
 use crate::server::access::{Access, ticket};
 use crate::server::admission::{NewWork, Permit};
+use crate::server::connection::Slot;
 use crate::server::params::{Params, Parse, parsed};
 use crate::server::preconditions::Preconditions;
-use crate::server::route::{Audited, BodyKind, Effect, Route, TicketUse};
+use crate::server::response_body::{ReadMemory, read_within_budget};
+use crate::server::response_budget::Account;
+use crate::server::route::{Audited, BodyKind, Effect, Method, Route, TicketUse};
 use crate::server::sequence::{self, HEADER_SEQUENCE};
-use crate::server::wire::Shape;
 use crate::server::{
     ApiError, ApiResult, DEADLINE_MS_DEFAULT, Shared, body, headers, idempotency, ownership,
 };
@@ -46,7 +48,6 @@ pub(crate) struct Input {
     pub(crate) trace: TraceId,
     pub(crate) params: Params,
     pub(crate) preconditions: Preconditions,
-    pub(crate) shape: Shape,
     /// The `Idempotency-Key`, without quotes. Handlers use it through [`idempotency`].
     pub(crate) key: Option<String>,
     /// Whether the key counts against its namespace's cap. An operator must be able to raise that.
@@ -55,6 +56,10 @@ pub(crate) struct Input {
     pub(crate) segment: String,
     /// The path's second variable, or empty if it has none.
     pub(crate) subresource: String,
+    /// The connection's account in the budget for responses.
+    pub(crate) account: Account,
+    /// The memory of a `GET` that gathers more than a page.
+    pub(crate) read_memory: ReadMemory,
     deadline_ms: Option<u64>,
     gate: Option<NewWork>,
     permit: Mutex<Option<Permit>>,
@@ -62,8 +67,9 @@ pub(crate) struct Input {
     warnings: Mutex<Vec<String>>,
 }
 
-/// The caller, the trace id and the path's variable. The router passes them as extensions instead.
-pub(crate) type Resolved = (Access, TraceId, String);
+/// The caller, the trace id, the connection's account and the path's variable. The router passes
+/// them as extensions instead.
+pub(crate) type Resolved = (Access, TraceId, Account, String);
 
 pub(crate) async fn dispatch(
     route: &Route,
@@ -118,8 +124,10 @@ impl Input {
         mut parts: Parts,
         resolved: Option<Resolved>,
     ) -> Result<Self, ApiError> {
-        let (access, trace, variables) = match resolved {
-            Some((access, trace, segment)) => (access, trace, Some([segment, String::new()])),
+        let (access, trace, account, variables) = match resolved {
+            Some((access, trace, account, segment)) => {
+                (access, trace, account, Some([segment, String::new()]))
+            }
             None => {
                 let path = RawPathParams::from_request_parts(&mut parts, &()).await.ok();
                 let variables = path.map(|path| {
@@ -127,7 +135,8 @@ impl Input {
                     std::array::from_fn(|_index| texts.next().unwrap_or_default().to_owned())
                 });
                 let access = parts.extensions.remove::<Access>().unwrap_or_default();
-                (access, parts.extensions.get::<TraceId>().copied().unwrap_or_default(), variables)
+                let trace = parts.extensions.get::<TraceId>().copied().unwrap_or_default();
+                (access, trace, api.account(Slot::among(&parts.extensions)), variables)
             }
         };
         access.check_route(route)?;
@@ -160,11 +169,12 @@ impl Input {
             access,
             trace,
             preconditions: Preconditions::of(route, headers)?,
-            shape: headers::one(headers, HEADER_API_VERSION, Shape::of_header)?.unwrap_or_default(),
             key,
             key_is_capped: route.role < Some(Role::Operator),
             segment,
             subresource,
+            read_memory: ReadMemory::new(&account),
+            account,
             deadline_ms: headers::one(headers, HEADER_DEADLINE_MS, deadline)?,
             gate: route.gate,
             permit: Mutex::new(None),
@@ -173,6 +183,35 @@ impl Input {
             body: Mutex::default(),
             warnings: Mutex::default(),
         })
+    }
+
+    /// A request that has arrived as a frame of a worker's stream, and so has no path or headers.
+    pub(crate) fn of_frame(
+        api: Shared,
+        access: Access,
+        account: Account,
+        trace: TraceId,
+        deadline_ms: u64,
+    ) -> Self {
+        Self {
+            api,
+            access,
+            parts: HttpRequest::new(()).into_parts().0,
+            trace,
+            params: Params::default(),
+            preconditions: Preconditions::default(),
+            key: None,
+            key_is_capped: true,
+            segment: String::new(),
+            subresource: String::new(),
+            read_memory: ReadMemory::new(&account),
+            account,
+            deadline_ms: Some(deadline_ms),
+            gate: None,
+            permit: Mutex::new(None),
+            body: Mutex::default(),
+            warnings: Mutex::default(),
+        }
     }
 
     async fn run(&self, route: &Route) -> ApiResult {
@@ -198,7 +237,12 @@ impl Input {
             self.access.check_valid(&self.api)?;
         }
         ownership::check(route.scope, self).await?;
-        let work = (route.handler)(self);
+        let handler = || (route.handler)(self);
+        if route.method == Method::Get {
+            return self.access.while_valid(&self.api, read_within_budget(self, handler)).await?;
+        }
+
+        let work = handler();
         // A write is not abandoned, because its caller must learn whether it happened.
         if route.effect == Effect::Write || route.rechecks_token {
             return work.await;

@@ -20,11 +20,12 @@ use quorate_types::service::NodePhase;
 use quorate_types::ticket::TICKET_PREFIX;
 use tracing::Instrument as _;
 
-use crate::server::access::{Access, HostedCaller, bearer, bearer_or_api_key, ticket};
+use crate::server::access::{Access, HostedCaller, Narrowing, bearer, bearer_or_api_key, ticket};
 use crate::server::audit::AuditLine;
 use crate::server::connection::{Slot, run_within_budget};
 use crate::server::cors::AllowedOrigin;
 use crate::server::error::{ApiError, render};
+use crate::server::response_body::charge;
 use crate::server::route::Route;
 use crate::server::spans::{run_in_span, warn_of_tracestate};
 use crate::server::state::{Api, Shared};
@@ -88,6 +89,10 @@ pub(crate) async fn around<F: Future<Output = Response> + Send>(
             Some(HostedCaller(token)) => Ok(Access::Hosted(Arc::clone(token))),
             None => admit(api, row, origin.as_ref(), request.headers(), request.uri()).await,
         };
+        let admitted = admitted.map(|access| match request.extensions().get::<Narrowing>() {
+            Some(narrowing) => narrowing.apply(access),
+            None => access,
+        });
         let response = match admitted {
             Ok(access) => {
                 if let Some(audit) = &audit {
@@ -113,7 +118,7 @@ pub(crate) async fn around<F: Future<Output = Response> + Send>(
             audit.answer(&response);
         }
 
-        let mut response = finish_response(response, parent);
+        let mut response = charge(finish_response(response, parent), || api.account(slot));
         announce_drain(&mut response, api.node.phase());
         if let Some(origin) = origin {
             origin.share(&mut response);

@@ -126,6 +126,8 @@ pub struct ApiOptions {
     pub tls: Option<Tls>,
     /// Built-in policies, by name.
     pub builtins: BTreeMap<String, Bytes>,
+    /// Reads from a balancer's component the error mode that it has by default.
+    pub default_on_error: fn(&[u8]) -> quorate_types::policy_slot::OnError,
     /// The answer to `GET /v1/plugins/builtin`, which also covers agents and earlier builds.
     pub builtin_plugins: BuiltinPlugins,
     /// Maximum size of a JSON body. Fits a full command (2 MiB) with all inputs in base64.
@@ -133,10 +135,15 @@ pub struct ApiOptions {
     /// Maximum size of a policy component. Rust and C produce tens of kB; JavaScript and Python
     /// components, which embed an engine, tens of MB.
     pub component_bytes_max: u64,
-    /// Total blob and component bytes in flight; further requests wait. Fits four maximal blobs.
+    /// Total bytes of uploads in flight; further requests wait. Fits four maximal blobs.
     pub blob_bytes_in_flight_max: u64,
     /// Time for a request body to arrive, plus a second per 256 KiB.
     pub body_timeout: Duration,
+    /// Memory for the responses that clients have yet to read. Reads that do not fit wait.
+    pub response_bytes_max: usize,
+    /// Time for which a client may read nothing of what is sent to it. A twelfth of it applies while
+    /// the memory for responses is scarce, and a sixtieth while that is exceeded.
+    pub send_timeout: Duration,
     /// Maximum open connections, including event streams and native streams. Idle ones close after
     /// 30 s. A long poll holds one, so this also bounds external workers.
     pub connections_max: usize,
@@ -170,11 +177,14 @@ impl ApiOptions {
             cluster: "local".to_owned(),
             tls: None,
             builtins: BTreeMap::new(),
+            default_on_error: |_component| quorate_types::policy_slot::OnError::Reject,
             builtin_plugins: BuiltinPlugins::default(),
             json_bytes_max: 4 << 20,
             component_bytes_max: 32 << 20,
             blob_bytes_in_flight_max: 256 << 20,
             body_timeout: Duration::from_secs(20),
+            response_bytes_max: 256 << 20,
+            send_timeout: Duration::from_secs(60),
             connections_max: STREAMS_MAX + SESSIONS_MAX + REQUESTS_MAX,
             surplus_max: SURPLUS_MAX,
             streams_max: STREAMS_MAX,

@@ -21,7 +21,7 @@ pub(crate) trait Parse: FromStr<Err: Display + 'static> {}
 
 impl<T: FromStr<Err: Display + 'static>> Parse for T {}
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Params(Vec<(String, String)>);
 
 impl Params {

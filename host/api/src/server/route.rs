@@ -64,7 +64,7 @@ pub(crate) enum Scope {
     #[serde(rename = "namespace")]
     #[schemars(skip)]
     Body,
-    /// The parameter is a filter. Without it, the handler shows all of the caller's namespaces.
+    /// The parameter is a filter. Without it, the handler covers all of the caller's namespaces.
     #[serde(rename = "namespace")]
     #[schemars(skip)]
     Filter,
@@ -211,6 +211,8 @@ pub(crate) struct Route {
     pub(crate) for_backups: bool,
     /// Whether a token that is restricted to calls may use the route, for its own capabilities.
     pub(crate) for_calls: bool,
+    /// Whether a token that is restricted to metrics may use the route.
+    pub(crate) for_metrics: bool,
     /// The permission with which a ticket may use the route, for the session in the path.
     pub(crate) ticket: Option<TicketUse>,
     /// Whether a write can succeed while the system group has no quorum.
@@ -279,6 +281,7 @@ impl Route {
             audited,
             for_backups: false,
             for_calls: false,
+            for_metrics: false,
             ticket: None,
             without_quorum: false,
             body: BodyKind::None,
@@ -322,6 +325,10 @@ impl Route {
 
     pub(crate) const fn for_calls(self) -> Self {
         Self { for_calls: true, ..self }
+    }
+
+    pub(crate) const fn for_metrics(self) -> Self {
+        Self { for_metrics: true, ..self }
     }
 
     pub(crate) const fn ticket(self, permission: TicketUse) -> Self {

@@ -7,10 +7,9 @@
 
 use std::str::FromStr;
 
-use quorate_types::feature_level::FEATURE_LEVEL_SEQUENCES;
 use quorate_types::kv::{ClientId, RequestId};
 use quorate_types::limits::KV_UNACKED_MAX;
-use quorate_types::{Digest, RequestError, cbor};
+use quorate_types::{Digest, cbor};
 
 use crate::server::route::Route;
 use crate::server::{ApiError, Input};
@@ -67,11 +66,6 @@ pub(crate) fn request_id(input: &Input, namespace: &str) -> Result<Option<Reques
         let detail = "the request has both a `sequence` and an Idempotency-Key";
         return Err(ApiError::invalid(detail, "send only one of them"));
     }
-    if input.api.node.feature_level() < FEATURE_LEVEL_SEQUENCES {
-        // This node may only lag, so the client should try another.
-        let reason = format!("`sequence` needs feature level {FEATURE_LEVEL_SEQUENCES}");
-        return Err(RequestError::Unavailable(reason).into());
-    }
 
     Ok(Some(RequestId { client: scoped_client(namespace, id.client).compared(), ..id }))
 }
@@ -80,9 +74,7 @@ pub(crate) fn is_accepted(route: &Route) -> bool {
     route.params.iter().any(|param| param.name == PARAMETER)
 }
 
-/// Whether to send [`HEADER_SEQUENCE`]. A retry may reach any node, so all must know the parameter.
+/// Whether to send [`HEADER_SEQUENCE`].
 pub(crate) fn is_offered(route: &Route, input: &Input) -> bool {
-    input.key.is_some()
-        && is_accepted(route)
-        && input.api.node.feature_level() >= FEATURE_LEVEL_SEQUENCES
+    input.key.is_some() && is_accepted(route)
 }

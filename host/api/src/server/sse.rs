@@ -16,7 +16,6 @@ use serde_json::{Value, json};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::server::answer::Answer;
-use crate::server::connection::CallInProgress;
 use crate::server::error::ApiError;
 use crate::server::operation::{JSON, Operation};
 use crate::server::state::{Api, Closing};
@@ -75,14 +74,6 @@ fn encode<E: EventData>(item: Item<E>) -> Result<SseEvent, axum::Error> {
     };
     // `json_data` would search each token for line breaks separately.
     Ok(event.data(json.map_err(axum::Error::new)?))
-}
-
-impl<E> Events<E> {
-    /// Exempts a short stream from the budget of streams, because a refusal would lose its content.
-    pub(crate) fn in_progress(mut self) -> Self {
-        self.0.extensions_mut().insert(CallInProgress);
-        self
-    }
 }
 
 impl<E> IntoResponse for Events<E> {

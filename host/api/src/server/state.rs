@@ -14,11 +14,13 @@ use crate::server::access::ticket::TicketStreams;
 use crate::server::admission::{Admission, NewWork, Permit};
 use crate::server::audit::AnonymousLines;
 use crate::server::broadcasts::Broadcasts;
+use crate::server::connection::Slot;
 use crate::server::error::ApiError;
 use crate::server::id_generator::IdGenerator;
 use crate::server::metrics::RequestMetrics;
 use crate::server::options::ApiOptions;
 use crate::server::request_id::RequestIds;
+use crate::server::response_budget::{Account, ResponseBudget};
 
 /// Default request deadline. Longer than a leader failover takes.
 pub(crate) const DEADLINE_MS_DEFAULT: u64 = 10_000;
@@ -36,6 +38,7 @@ pub(crate) struct Api {
     pub(crate) ids: IdGenerator,
     pub(crate) request_ids: RequestIds,
     pub(crate) admission: Admission,
+    pub(crate) responses: Arc<ResponseBudget>,
     pub(crate) broadcasts: Broadcasts,
     pub(crate) anonymous_lines: Mutex<AnonymousLines>,
     pub(crate) token_freshness: Freshness,
@@ -54,6 +57,7 @@ impl Api {
         node: Arc<dyn NodeService>,
         options: ApiOptions,
         ids: IdGenerator,
+        responses: Arc<ResponseBudget>,
         closing: watch::Receiver<bool>,
     ) -> Self {
         let units = usize::try_from(options.blob_bytes_in_flight_max.div_ceil(BLOB_UNIT_BYTES))
@@ -65,6 +69,7 @@ impl Api {
             request_ids: RequestIds::new(&ids),
             ids,
             admission: Admission::new(),
+            responses,
             broadcasts: Broadcasts::default(),
             anonymous_lines: Mutex::default(),
             token_freshness: Freshness::default(),
@@ -72,7 +77,7 @@ impl Api {
             streams: Arc::new(Semaphore::new(options.streams_max)),
             native_streams: Arc::new(Semaphore::new(options.sessions_max)),
             blob_units: Arc::new(Semaphore::new(units)),
-            // A backup holds a group's whole snapshot in memory.
+            // A backup holds a whole blob in memory.
             backups: Arc::new(Semaphore::new(1)),
             options,
             closing,
@@ -135,6 +140,11 @@ impl Api {
         self.admission.run(permit, deadline_ms, lacks_leader, send).await
     }
 
+    /// The account of a request's connection. A request from inside the node gets a new one.
+    pub(crate) fn account(&self, slot: Option<&Slot>) -> Account {
+        slot.map_or_else(|| self.responses.account(), |slot| slot.account.clone())
+    }
+
     pub(crate) fn native_stream_permit(&self) -> Result<OwnedSemaphorePermit, ApiError> {
         Arc::clone(&self.native_streams)
             .try_acquire_owned()
@@ -153,7 +163,7 @@ impl Api {
             .map_err(|_full| ApiError::overloaded("the number of event streams"))
     }
 
-    /// Reserves `bytes` of the blob budget, waiting until the deadline at most.
+    /// Reserves `bytes` of the budget for uploads, waiting until the deadline at most.
     pub(crate) async fn blob_permit(
         &self,
         bytes: u64,

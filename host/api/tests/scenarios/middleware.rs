@@ -72,7 +72,7 @@ async fn unknown_route_and_method_return_problems() {
 async fn every_documented_route_is_served() {
     let server = Server::open().await;
     let document = server.get("/v1").await;
-    assert!(document["stability"].as_str().expect("text").contains("/v1 is stable"));
+    assert!(document["stability"].as_str().expect("text").contains("changelog"));
     let routes = document["routes"].as_array().expect("a list");
     assert!(routes.len() > 20);
     for route in routes {

@@ -104,8 +104,7 @@ async fn document_describes_every_route_of_the_table() {
         assert_eq!(names("header").contains(&"Idempotency-Key"), route.effect == "write", "{name}");
         assert_eq!(operation["requestBody"].is_null(), route.body == "none", "{name}");
         let is_streamed = operation["responses"]["200"]["content"]["text/event-stream"].is_object();
-        let pushes = names("header").contains(&"quorate-push-ms");
-        assert_eq!(is_streamed, route.what.contains("SSE") || pushes, "{name}");
+        assert_eq!(is_streamed, route.what.contains("SSE"), "{name}");
     }
 }
 

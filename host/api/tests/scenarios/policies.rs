@@ -17,7 +17,11 @@ use crate::toy::FakeNode;
 async fn server() -> Server {
     let component = |name: &str| (name.to_owned(), Bytes::from(format!("component {name}")));
     let builtins = BTreeMap::from(["round-robin", "load-aware"].map(component));
-    Server::with(FakeNode::default(), ApiOptions { builtins, ..ApiOptions::new(TOKEN) }).await
+    let default_on_error = |component: &[u8]| {
+        if component == b"by-model" { OnError::Reject } else { OnError::Fallback }
+    };
+    let options = ApiOptions { builtins, default_on_error, ..ApiOptions::new(TOKEN) };
+    Server::with(FakeNode::default(), options).await
 }
 
 #[tokio::test]
@@ -81,6 +85,21 @@ async fn rejecting_policy_has_no_trap_limit_unless_one_is_sent() {
 
     let misspelt = json!({ "builtin": "load-aware", "rules": { "on_eror": "reject" } });
     problem(server.post("/v1/policies/balancer", &misspelt).await, ProblemKind::Invalid).await;
+}
+
+#[tokio::test]
+async fn mode_is_the_components_unless_one_is_sent() {
+    let server = server().await;
+
+    for (query, mode, traps) in [
+        ("", OnError::Reject, None),
+        (r#"&rules={}&plan={"limits":{"traps":2}}"#, OnError::Reject, Some(2)),
+        (r#"&rules={"on_error":"fallback"}"#, OnError::Fallback, Some(2)),
+    ] {
+        let upload = format!("POST /v1/policies/balancer?name=mine{query}");
+        body_of(server.send(&upload, &[], "by-model").await, 200).await;
+        assert_eq!(last_applied(&server), (PolicyRules::new(mode, None), traps), "{query}");
+    }
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ use quorate_types::service::{Consistency, WorkflowRequest};
 use quorate_types::stream_protocol::{
     ClientFrame, PROTOCOL, ProxyRequest, ServerFrame, put_frame, read_frame, take_frame,
 };
+use quorate_types::swarm::{Envelope, Gather, Recipients};
 use quorate_types::view::CallSpec;
 use quorate_types::worker::{OutputPart, WorkerCallId};
 use quorate_types::{AgentId, Incarnation, NodeId, Request, TaskSpec, Time, TraceId};
@@ -153,13 +154,13 @@ async fn table_gives_no_role_too_much() {
                 Some(Role::Viewer)
             } else if has(&["/members"]) && !has(&["drain"]) {
                 Some(Role::Admin)
-            } else if route.scope == "cluster" && !has(&["blobs"]) || has(&["secrets"]) {
+            } else if route.scope == "cluster" || has(&["secrets"]) {
                 Some(Role::Operator)
             } else {
                 Some(Role::Worker)
             };
         assert!(route.role >= least, "{route:?}");
-        let may_be_shared = route.method == "GET" || checks_frames || has(&["blobs", "policies"]);
+        let may_be_shared = route.method == "GET" || checks_frames || has(&["policies"]);
         assert!(!route.shared || may_be_shared, "{route:?}");
     }
 }
@@ -191,6 +192,8 @@ async fn every_route_keeps_a_token_within_its_namespaces() {
             (_, "GET /v1/agents" | "GET /v1/events" | "GET /v1/deployments" | "GET /v1/swarms") => {
                 &["namespace=team"]
             }
+            // Without a namespace, an upload is in the token's own.
+            (_, "PUT /v1/blobs" | "POST /v1/blobs") => &["namespace=team"],
             // Each task of the batch gets its own 403, which is checked below.
             (_, "POST /v1/tasks:journal" | "POST /v1/tasks:report" | "POST /v1/tasks:wait") => {
                 &["namespace=team"]
@@ -360,7 +363,17 @@ async fn every_stream_request_checks_the_role_and_the_namespace() {
         part: OutputPart { offset: 0, bytes: "hello".into() },
         is_last: true,
     };
+    let envelope = Box::new(Envelope {
+        namespace: namespace(),
+        to: Recipients::Swarm("all".to_owned(), Gather::Nothing),
+        capability: None,
+        content_type: "text/plain".to_owned(),
+        body: "hello".into(),
+        trace: quorate_types::TraceId(1),
+        parent: None,
+    });
     let frames = [
+        ("broadcast", ClientFrame::Broadcast { header, envelope, consistency: Consistency::Stale }),
         proxy(ProxyRequest::Poll(AgentId(1), Box::new(calls_only))),
         proxy(respond),
         ("read", read(KvRead::Get { namespace: namespace(), key: key() })),

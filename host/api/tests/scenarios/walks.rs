@@ -264,6 +264,24 @@ async fn every_route_honours_or_rejects_a_namespace() {
 }
 
 #[tokio::test]
+async fn no_write_to_the_whole_cluster_ignores_a_namespace_in_its_body() {
+    let server = Server::open().await;
+    let mut routes = routes(&server).await;
+    routes.retain(|route| route.scope == "cluster" && route.body == "json");
+    assert!(routes.len() >= 10, "{routes:?}");
+
+    for route in routes {
+        let (line, body) = route.sample("");
+        let mut body: serde_json::Value = serde_json::from_str(&body).expect("a sample");
+        body["namespace"] = "other".into();
+
+        let response = server.send(&line, &[], &body.to_string()).await;
+        assert_eq!(response.status(), 400, "{line}");
+        assert_eq!(seen(&server), "", "{line}");
+    }
+}
+
+#[tokio::test]
 async fn every_route_rejects_headers_and_bodies_that_it_cannot_honour() {
     let server = Server::open().await;
     for route in routes(&server).await {

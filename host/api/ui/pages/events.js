@@ -1,6 +1,6 @@
 // The live events of a task or a session, without those that the cluster has dropped.
 
-import { events } from "../api.js";
+import { events, get, unlessMissing } from "../api.js";
 import { h } from "../dom.js";
 import { firstLine, payload } from "../format.js";
 import { LiveRegion, tail } from "../live.js";
@@ -9,6 +9,8 @@ import { badge, card, empty, link, mono, muted } from "../widgets.js";
 /** A stream keeps up to 16 MiB, which is too much to lay out. Older events are left out. */
 const EVENTS_MAX = 10_000;
 const CHARACTERS_MAX = 200_000;
+/** The characters of a message or a result that a transcript shows. */
+const EXCERPT_MAX = 2000;
 const EXPIRED = 410;
 /** The types of the events in which `quorate.pydantic_ai` streams a model's tokens. */
 const TOKEN_TYPES = ["text", "thinking"];
@@ -33,7 +35,7 @@ function content(data) {
   const { type, text, parent, run, agent } = value ?? {};
   if (!TOKEN_TYPES.includes(type) || typeof text !== "string") return { text: payload(data) };
 
-  // Earlier releases do not name the sub-agent.
+  // A stored event may lack the sub-agent's name.
   const speaker = parent && (agent ?? "sub-agent");
   const label = [speaker, type === "thinking" && type].filter(Boolean).join(", ");
   return { text, source: JSON.stringify([type, parent, run]), label };
@@ -144,25 +146,76 @@ export function taskEvents(route, path, task) {
   return state.events.element();
 }
 
-function turnArticle({ task, lines, end }, { namespace }) {
+/** The start of a message or a result. A JSON string is shown without its quotes. */
+function excerpt(value) {
+  const parsed = parseJson(value.text);
+  const text = typeof parsed === "string" ? parsed : payload(value);
+  return text.length > EXCERPT_MAX ? `${text.slice(0, EXCERPT_MAX)}…` : text;
+}
+
+/** Reads the message and the result of each of `turns` that is new, or has completed since. */
+function readExchanges({ exchanges, events }, turns) {
+  for (const { task: id, state } of turns) {
+    const known = exchanges.get(id);
+    const lacksResult = state === "completed" && !known?.isFinal;
+    if (known && (known.isReading || !(lacksResult || known.hasFailed))) continue;
+
+    const read = (task) =>
+      task
+        ? {
+            message: excerpt(task.spec.input),
+            result: task.result && excerpt(task.result),
+            isFinal: task.state === "completed",
+          }
+        : { ...known, isGone: true, isFinal: true, hasFailed: false };
+    exchanges.set(id, { ...known, isReading: true });
+    get(`/v1/tasks/${id}`)
+      .catch(unlessMissing)
+      .then(read, () => ({ ...known, hasFailed: true }))
+      .then((exchange) => {
+        exchanges.set(id, exchange);
+        events.changed();
+      });
+  }
+}
+
+function turnArticle({ task, lines, end }, exchange, { namespace }) {
+  const { message, result, isGone, hasFailed } = exchange ?? {};
+  const said = (label, text) => h("div.said", null, h("span.tag", null, label), " ", text);
   return h(
     "article",
     { "data-key": task },
     h("header", null, link(["tasks", task], { namespace }, mono(task)), end && badge(end.state)),
+    message && said("message", message),
     lines.map(line),
+    end?.state === "completed" && result && said("result", result),
     end?.text && muted(end.text),
+    isGone && muted("The turn's task is no longer stored."),
+    hasFailed && muted("The turn's message and result could not be read."),
+    !exchange && muted("Open the turn for its message and result."),
   );
 }
 
-/** The events of the session at `path`. */
-export function sessionEvents(route, path) {
+/** The transcript of the session at `path`: the message, the events and the result of each turn. */
+export function sessionEvents(route, path, { turns: recent = [] }) {
   const { state, namespace, params } = route;
   state.log ??= new EventLog();
+  state.exchanges ??= new Map();
+  state.recent = recent;
   state.events ??= new LiveRegion(route, "events", () => {
-    const turns = state.log.turns().map((turn) => turnArticle(turn, params));
+    const logged = state.log.turns();
+    // An unfinished turn is in the stream only once it has emitted something.
+    const silent = state.recent
+      .filter(({ task, offset }) => offset === undefined && logged.every((it) => it.task !== task))
+      .map(({ task }) => ({ task, lines: [] }));
+
+    const turns = [...logged, ...silent].map((turn) =>
+      turnArticle(turn, state.exchanges.get(turn.task), params),
+    );
     const body = turns.length ? tail("Events", turns) : empty("Events appear as turns emit them.");
     return eventsCard(state.log, body);
   });
+  readExchanges(state, recent);
 
   state.events.follow(async (signal) => {
     for await (const event of resume(route, path, signal, { namespace })) {

@@ -17,8 +17,7 @@ import {
   tabs,
   tone,
 } from "../widgets.js";
-import { failingStep } from "./failing-step.js";
-import { canRetry, retryFromButton } from "./task-actions.js";
+import { retryFromButton } from "./task-actions.js";
 
 const CANCEL = "$cancel";
 const INTERRUPTED = "$interrupted";
@@ -106,7 +105,7 @@ export function divergence(journal) {
 
 /** The row of the step that fails `task`, if there is one. */
 function failedRow(task, journal) {
-  const failing = failingStep(task);
+  const failing = task.run?.failing;
   if (!failing) return null;
 
   const { step: name, tries, error } = failing;
@@ -114,7 +113,7 @@ function failedRow(task, journal) {
   if (entry?.kind === "step") return entry.error == null ? null : entry;
 
   // The failure is not in the journal, so its times are unknown.
-  const statusText = tries && `failed ${plural(tries, "time")}`;
+  const statusText = `failed ${plural(tries, "time")}`;
   return { name, kind: "step", error, tries, statusText };
 }
 
@@ -225,12 +224,16 @@ function bar(axis, start, end) {
 }
 
 /** The row below the selected entry. `child` is the entry's task, if that is still stored. */
-function details(task, entry, child) {
+function details(task, entry, child, canRetry) {
   const text = (label, content) => [label, content && h("pre", { tabindex: 0 }, content)];
   // The value of a failed step holds facts for a replay, and is not a result.
   const value = entry.error == null && entry.value && payload(entry.value);
-  const isRecordedStep = entry.kind === "step" && entry.settled && !entry.name.startsWith("$");
-  const canRewind = isRecordedStep && task.finished && canRetry(task);
+  const isRecordedStep = entry.kind === "step" && entry.settled;
+  // New code may have skipped any entry of a paused run.
+  const canRewind =
+    !entry.name.startsWith("$") &&
+    canRetry &&
+    (task.run?.paused || (isRecordedStep && task.finished));
 
   return h(
     "tr.details",
@@ -305,7 +308,7 @@ function statusTabs(route, entries) {
 }
 
 /** One page of `entries`. The route's `cursor` is an offset, and its `entry` is shown in full. */
-export async function journalCard(route, task, entries) {
+export async function journalCard(route, task, entries, canRetry) {
   const { status, name = "", cursor } = route.params;
   const matching = entries.filter(
     (entry) => (!status || statusOf(entry) === status) && labelOf(entry).includes(name),
@@ -318,7 +321,7 @@ export async function journalCard(route, task, entries) {
   const axis = axisOf(task, shown);
   const rows = shown.map((entry) => [
     row(route, entry, axis),
-    entry === open && details(task, entry, child),
+    entry === open && details(task, entry, child, canRetry),
   ]);
   const range = `${count(offset + 1)} to ${count(next)} of ${count(matching.length)}`;
   return card(

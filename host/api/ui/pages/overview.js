@@ -3,7 +3,7 @@
 import { get, isLimited, post, segment } from "../api.js";
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
-import { compact, count, duration, sum } from "../format.js";
+import { compact, count, duration, plural, sum } from "../format.js";
 import { samples } from "../samples.js";
 import {
   PAGE_SIZE,
@@ -22,28 +22,78 @@ import {
   tile,
   withCode,
 } from "../widgets.js";
+import { SCAN_MAX, findFailing } from "./failing.js";
 
 const LATENCY_AXIS_US_MIN = 5000;
 /** A diagnosis asks every node, so it is repeated less often than the page is refreshed. */
 const DIAGNOSIS_MS = 10_000;
 
-/** Returns the latest findings. The next ones can take seconds, so the page does not wait for them. */
-function findings(state) {
-  if (!isLimited() && !(Date.now() < state.diagnoseAt)) {
-    state.diagnoseAt = Date.now() + DIAGNOSIS_MS;
-    get("/v1/cluster/diagnosis").then(
-      (diagnosis) => (state.findings = diagnosis.findings),
-      () => (state.findings = []),
-    );
+/**
+ * Returns the latest `findings` or `error`, and neither before the first answer. A diagnosis can
+ * take seconds, so the page does not wait for it.
+ */
+function diagnosis({ state, signal }) {
+  if (isLimited()) return { findings: [] };
+
+  if (!(Date.now() < state.diagnoseAt)) {
+    state.diagnoseAt = Infinity;
+    get("/v1/cluster/diagnosis")
+      .catch((error) => ({ error }))
+      .then((answer) => {
+        Object.assign(state, { diagnosis: answer, diagnoseAt: Date.now() + DIAGNOSIS_MS });
+        if (!signal.aborted) dispatchEvent(new Event("refresh"));
+      });
   }
-  return state.findings ?? [];
+  return state.diagnosis ?? {};
 }
 
-const findingsCard = (found) =>
+/** The namespace's task counts, and a page each of its failing, paused and suspended tasks. */
+async function readWork(namespace) {
+  const [failing, paused] = await Promise.all([
+    findFailing({ namespace }),
+    get("/v1/tasks", { namespace, paused: true, limit: SCAN_MAX }),
+  ]);
+  return { counts: failing.counts, failing, paused, suspended: failing.suspended };
+}
+
+/** The size of a search's result, which is a lower bound if the search has further pages. */
+const found = (page) => count(page?.tasks.length) + (page?.cursor ? "+" : "");
+
+function queuedNote(suspended) {
+  if (!suspended?.tasks.length) return "waiting to run";
+  return `${found(suspended)} waiting for a signal, a timer or another task`;
+}
+
+/** The badges beside the title. None is green unless every check has answered, and found nothing. */
+function health(members, { findings, error }, work, to) {
+  const lost = members.filter((member) => member.status !== "alive").length;
+  const problems = findings?.filter((finding) => finding.severity === "problem").length;
+  const runs = (state) => {
+    const page = work[state];
+    if (!page?.tasks.length) return null;
+
+    const noun = found(page) === "1" ? "run" : "runs";
+    const text = `${found(page)} ${state} ${noun}`;
+    return h("a", { href: to("tasks", { state }) }, badge("paused", text));
+  };
+
+  const concerns = [
+    lost > 0 && badge("down", `${lost} of ${members.length} nodes unreachable`),
+    error && badge("failed", "Diagnosis failed"),
+    !error && !findings && badge("pending", "Diagnosing…"),
+    problems > 0 && badge("down", plural(problems, "problem")),
+    work.error && badge("failed", "Tasks unavailable"),
+    runs("failing"),
+    runs("paused"),
+  ].filter(Boolean);
+  return [!lost && badge(concerns.length ? "plain" : "healthy", "All nodes alive"), concerns];
+}
+
+const findingsCard = (findings) =>
   card(
     "Findings",
     mono("quorate doctor"),
-    found.map(({ severity, summary, cause, repair }) =>
+    findings.map(({ severity, summary, cause, repair }) =>
       notice(
         severity === "problem" ? "warn" : "info",
         h("strong", null, withCode(summary)),
@@ -145,14 +195,14 @@ function queueTable({ queues, cursor }, route) {
 export async function overview(route) {
   const { namespace, params } = route;
   // Only the member list is readable without a quorum, and the page must still show it then.
-  const [{ members }, page, listing] = await Promise.all([
+  const [{ members }, work, listing] = await Promise.all([
     get("/v1/members"),
-    get("/v1/tasks", { namespace, limit: 1 }).catch((error) => ({ error })),
+    readWork(namespace).catch((error) => ({ error })),
     get("/v1/queues", { namespace, cursor: params.cursor, limit: PAGE_SIZE }).catch((error) => ({
       error,
     })),
   ]);
-  const error = page.error ?? listing.error;
+  const error = work.error ?? listing.error;
   const alive = members.filter((member) => member.status === "alive").length;
   const isWorkerNode = samples.at(-1)?.isWorkerNode;
   const agents = samples.at(-1)?.agents;
@@ -160,18 +210,12 @@ export async function overview(route) {
   const tasks = (label, state, note) =>
     tile(
       label,
-      count(page.counts && (page.counts[state] ?? 0)),
+      count(work.counts && (work.counts[state] ?? 0)),
       note,
       to("tasks", { state, children: true }),
     );
-  const found = findings(route.state);
-  const problems = found.filter((finding) => finding.severity === "problem").length;
-  const health = [
-    alive === members.length
-      ? badge("healthy", "All nodes alive")
-      : badge("down", `${members.length - alive} of ${members.length} nodes unreachable`),
-    problems > 0 && badge("down", problems === 1 ? "1 problem" : `${problems} problems`),
-  ];
+  const runs = (label, state, note) => tile(label, found(work[state]), note, to("tasks", { state }));
+  const diagnosed = diagnosis(route);
   return [
     heading(
       "Overview",
@@ -180,10 +224,16 @@ export async function overview(route) {
         : isWorkerNode
           ? `Tasks and queues in namespace ${namespace}.`
           : `Charts cover the whole cluster. Task counts and queues are for namespace ${namespace}.`,
-      health,
+      health(members, diagnosed, work, to),
     ),
     error && notice("bad", describe(error)),
-    found.length > 0 && findingsCard(found),
+    diagnosed.error &&
+      notice(
+        "bad",
+        "The diagnosis failed, so problems may be missing here. ",
+        describe(diagnosed.error),
+      ),
+    diagnosed.findings?.length > 0 && findingsCard(diagnosed.findings),
     h(
       "div.tiles",
       null,
@@ -196,10 +246,12 @@ export async function overview(route) {
           `in service, of ${count(agents && sum(Object.values(agents)))}`,
           to("agents"),
         ),
-      tasks("Queued", "queued", "waiting for an agent"),
+      tasks("Queued", "queued", queuedNote(work.suspended)),
       tasks("Running", "leased", "leased to an agent"),
+      runs("Failing", "failing", "still being retried"),
+      runs("Paused", "paused", "until a fix or a retry"),
       tasks("Completed", "completed", "within retention"),
-      tasks("Dead letters", "dead-letter", "out of attempts or time"),
+      tasks("Dead letters", "dead-letter", "failed for good"),
     ),
     !isLimited() &&
       (isWorkerNode

@@ -25,6 +25,7 @@ import {
   facts,
   heading,
   href,
+  mono,
   muted,
   notice,
   table,
@@ -121,25 +122,40 @@ function stages({ plan, stage, since }) {
   return h("ol.stages", null, [...named, ["Soak", plan.soak_ms]].map(item));
 }
 
-function thresholds({ error_ppm, p99_percent, traps }) {
+function thresholds({ error_ppm, p99_percent, traps }, { refused_ppm } = {}) {
   const limits = [
     error_ppm != null && `errors exceed ${percent(error_ppm / 1e6)}`,
+    refused_ppm != null && `refused calls exceed ${percent(refused_ppm / 1e6)}`,
     p99_percent != null && `p99 rises by more than ${p99_percent}%`,
     traps != null && `traps exceed ${traps}`,
   ].filter(Boolean);
   return limits.length ? `rolls back if ${limits.join(", or ")}` : "no automatic rollback";
 }
 
+const ERROR_MODES = {
+  fallback: "Fall back: if the policy fails, the native balancer picks.",
+  reject: "Reject: if the policy fails, so does the request.",
+};
+
+/** The facts of a version as it was applied. Only a balancer has an error mode. */
+function settings({ kind }, applied) {
+  if (!applied) return [];
+
+  const mode = applied.rules?.on_error ?? "fallback";
+  return [
+    ["Configuration", applied.config ? mono(applied.config) : "None"],
+    ["On error", kind === "balancer" && (ERROR_MODES[mode] ?? mode)],
+  ];
+}
+
+const shareOfCalls = (field) => (arm) => (arm.calls ? (arm[field] ?? 0) / arm.calls : null);
+
 /** The measures of a version, as `[label, value, format, whether lower is better]`. */
 const MEASURES = [
   ["Decisions", (arm) => arm.choices, count],
   ["Calls routed", (arm) => arm.calls, count],
-  [
-    "Error rate",
-    (arm) => (arm.calls ? arm.errors / arm.calls : null),
-    (share) => (share == null ? NONE : percent(share)),
-    true,
-  ],
+  ["Error rate", shareOfCalls("errors"), percent, true],
+  ["Refused", shareOfCalls("refused"), percent, true],
   ["Latency p50", (arm) => arm.p50_us, duration, true],
   ["Latency p99", (arm) => arm.p99_us, duration, true],
   ["Traps", (arm) => arm.traps, count, true],
@@ -216,10 +232,12 @@ async function slotCards(policy, slots, route) {
     );
 
   const { slot, rollout } = policy;
-  const [nodeName, trial] = await Promise.all([
+  const [nodeName, { active, candidate }, trial] = await Promise.all([
     nodeNames(),
+    get(slotPath(slot)),
     rollout && get(`${slotPath(slot)}/trial`).catch((error) => ({ error })),
   ]);
+  const rolling = isSoaking(policy) ? active : candidate;
   const statuses = Object.entries(policy.nodes);
   const unready = statuses.filter(([, status]) => status !== "ready");
   return [
@@ -242,6 +260,7 @@ async function slotCards(policy, slots, route) {
             hasComponent(policy) && [", component ", digest(policy.digest)],
           ],
         ],
+        ...settings(policy, active),
         [
           "Nodes",
           statuses.length > 0 && [
@@ -256,7 +275,8 @@ async function slotCards(policy, slots, route) {
     rollout &&
       card(
         `Rollout of ${rollout.name}`,
-        [h("small.muted", null, thresholds(rollout.plan.limits)), controls(policy)],
+        [h("small.muted", null, thresholds(rollout.plan.limits, rolling?.rules)), controls(policy)],
+        !isSoaking(policy) && facts(settings(policy, candidate)),
         stages(rollout),
         trial.error ? notice("bad", describe(trial.error)) : comparison(policy, trial.arms),
       ),

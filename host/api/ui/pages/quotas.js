@@ -5,13 +5,11 @@ import { count } from "../format.js";
 import {
   action,
   card,
-  describe,
   empty,
   heading,
   link,
   mono,
   muted,
-  notice,
   pager,
   slice,
   table,
@@ -72,12 +70,7 @@ export async function quotas(route) {
     "Quotas",
     `Limits on tasks and records in namespace ${namespace}. A pattern's counts are sums over its keys.`,
   );
-  const listing = await get("/v1/quotas", { namespace }).catch((error) => {
-    // The cluster's feature level is too low, which is normal during an upgrade.
-    if (error.status === 409) return { error };
-    throw error;
-  });
-  if (listing.error) return [title, notice("info", describe(listing.error))];
+  const listing = await get("/v1/quotas", { namespace });
   const [rows, next] = slice(listing.quotas, params);
   return [
     title,

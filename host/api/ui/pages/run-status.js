@@ -66,7 +66,7 @@ function cancelNotice({ stop, outcome }) {
 /** The notices of `task`. `waits` is the cluster's explanation of its wait, if it has one. */
 export function runNotices(task, waits) {
   const { paused, cancel } = task.run ?? {};
-  if (paused) return pausedNotice(task, waits);
+  if (paused) return [cancel && cancelNotice(cancel), pausedNotice(task, waits)];
 
   const waitsLabel = task.state === "leased" ? "In progress: " : "Why it waits: ";
   return [
@@ -77,11 +77,12 @@ export function runNotices(task, waits) {
 }
 
 export function runFacts({ run = {} }) {
-  const { version, pauses, paused, cancel } = run;
+  const { version, pauses, paused, until_retry, cancel } = run;
   return [
     ["Version", version && mono(version)],
     ["On failure", pauses && "Pause"],
     ["Paused", paused && date(paused)],
+    ["Resumed by", until_retry && "Only a retry"],
     [
       cancel?.stop ? "Stop" : "Cancel",
       cancel && (cancel.outcome ?? "underway").replaceAll("-", " "),

@@ -17,8 +17,6 @@ import {
   time,
 } from "../widgets.js";
 
-const LABEL_OVERLAP = "quorate.overlap";
-
 const status = ({ paused, next }) => badge(paused ? "paused" : next ? "active" : "ended");
 const cron = ({ cron, time_zone }) => [mono(cron), h("small.muted", null, ` ${time_zone}`)];
 
@@ -55,7 +53,7 @@ export async function schedules(route) {
           ["Schedule", tasksOf],
           ["Status", status],
           ["Cron", cron],
-          ["Overlap", ({ task }) => task.labels?.[LABEL_OVERLAP] ?? "allow"],
+          ["Overlap", (schedule) => schedule.overlap],
           ["Fired", (schedule) => count(schedule.fired), "number"],
           ["Last firing", (schedule) => lastFiring(schedule, params), "number"],
           ["Next firing", (schedule) => time(schedule.next), "number"],

@@ -11,7 +11,7 @@ export function sendButton(path, { namespace, name }) {
   return action("Send message", {
     question: `Send a message to the session ${name}. Its turn runs after the earlier ones.`,
     fields: () => field("Message, as text or JSON", { name: "input" }),
-    run: ({ input }) => post(`${path}/turns`, { namespace }, { input }),
+    run: ({ input }, key) => post(`${path}/turns`, { namespace }, { input }, key),
     done: ({ id }) => `The message is turn ${id}.`,
     role: "worker",
   });
@@ -25,7 +25,7 @@ export function signalButton(path, { namespace, current: turn, awaits }) {
       field("Name", { name: "name", value: awaits[0], required: true }),
       field("Value, as text or JSON", { name: "value", autofocus: true }),
     ],
-    run: ({ name, value }) => post(`${path}/signal`, { namespace }, { name, value, turn }),
+    run: ({ name, value }, key) => post(`${path}/signal`, { namespace }, { name, value, turn }, key),
     done: `Turn ${turn} has the signal.`,
     role: "worker",
     style: "primary",
@@ -47,9 +47,11 @@ export function stopButton(session, turn) {
 
 export function deleteButton(path, { namespace, name, open_turns }) {
   const force = open_turns > 0;
-  const warning = force ? ` This cancels ${plural(open_turns, "unfinished turn")}.` : "";
+  const turns = plural(open_turns, "unfinished turn");
+  const warning = force ? ` This cancels ${turns}, and every unfinished child task.` : "";
+  const contents = "its state, its events, its messages and their child tasks";
   return action("Delete session", {
-    question: `Delete the session ${name}, with its state and events?${warning}`,
+    question: `Delete the session ${name}, with ${contents}?${warning}`,
     run: async () => {
       await remove(path, { namespace, force });
       location.hash = href(["sessions"], { namespace });

@@ -19,6 +19,7 @@ import {
   time,
 } from "../widgets.js";
 import { sessionEvents } from "./events.js";
+import { isRetryState, retryRefusal } from "./retries.js";
 import { runNotices } from "./run-status.js";
 import {
   deleteButton,
@@ -28,7 +29,7 @@ import {
   stopButton,
 } from "./session-actions.js";
 import { canStop, sessionBadge, stateSize } from "./sessions.js";
-import { canRetry, retryButton } from "./task-actions.js";
+import { retryButton } from "./task-actions.js";
 
 /** More characters than fit in a row. */
 const PREVIEW_LENGTH = 200;
@@ -42,7 +43,9 @@ async function readState({ namespace, params }, path) {
 
   // An object puts keys that are numbers first, but the cursor follows the order of the bytes.
   const bytes = ([key]) => String.fromCharCode(...new TextEncoder().encode(key));
-  const sorted = Object.entries(page.values).sort((a, b) => (bytes(a) < bytes(b) ? -1 : 1));
+  // The client libraries keep the types of each value under a key of their own.
+  const values = Object.entries(page.values).filter(([key]) => !key.startsWith("$types/"));
+  const sorted = values.sort((a, b) => (bytes(a) < bytes(b) ? -1 : 1));
   const rows = sorted.slice(0, PAGE_SIZE);
   const cursor = rows.length < sorted.length ? rows.at(-1)[0] : page.cursor;
 
@@ -128,7 +131,7 @@ function detailsCard(session) {
       ["Created", date(session.created)],
       ["Last active", date(session.active)],
       ["Idle expiry", session.idle_ms ? duration(session.idle_ms * 1000) : "Never"],
-      ["Event retention", duration(session.events_ms * 1000)],
+      ["Event retention", session.events_ms ? duration(session.events_ms * 1000) : "Unlimited"],
     ]),
   );
 }
@@ -139,7 +142,7 @@ async function readFailingTurn({ status, current }) {
 
   const path = `/v1/tasks/${current}`;
   const [task, { waits }] = await Promise.all([get(path), get(`${path}/why`)]);
-  return { task, waits };
+  return { task, waits, canRetry: isRetryState(task) && !(await retryRefusal(task)) };
 }
 
 export async function sessionPage(route) {
@@ -163,7 +166,7 @@ export async function sessionPage(route) {
         link(["sessions"], { namespace, capability }, capability),
       ],
       session.awaits && signalButton(path, session),
-      failing && canRetry(failing.task) && retryButton(failing.task, "primary"),
+      failing?.canRetry && retryButton(failing.task, "primary"),
       sendButton(path, session),
       canStop(session) && stopButton(session, session.current),
       deleteButton(path, session),
@@ -174,7 +177,7 @@ export async function sessionPage(route) {
     h(
       "div.columns",
       null,
-      h("div.stack", null, sessionEvents(route, path), stateCard(route, session, state)),
+      h("div.stack", null, sessionEvents(route, path, session), stateCard(route, session, state)),
       h("div.stack", null, detailsCard(session), turnsCard(route, session)),
     ),
   ];

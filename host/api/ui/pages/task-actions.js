@@ -1,13 +1,7 @@
 // The buttons that signal, cancel and retry a task.
 
-import { post, put, segment } from "../api.js";
-import { action, field } from "../widgets.js";
-
-/** A stopped turn cannot be retried, though its children can. */
-export function canRetry({ state, spec, run }) {
-  if (spec.session && run?.cancel?.stop) return false;
-  return ["dead-letter", "cancelled", "retrying"].includes(state);
-}
+import { get, post, put, segment, unlessMissing } from "../api.js";
+import { action, caveat, field } from "../widgets.js";
 
 export function retryButton({ id }, style) {
   return action("Retry", {
@@ -19,31 +13,40 @@ export function retryButton({ id }, style) {
 
 export function retryFromButton({ id }, step) {
   return action("Retry from here", {
-    question: `Retry task ${id} from the step ${step}? This step and whatever began after it run again.`,
+    question: `Retry task ${id} from ${step}? This entry and whatever began after it are forgotten, so their steps run again.`,
     run: () => post(`/v1/tasks/${id}/retry`, { from: step }),
     done: `Task ${id} is queued again from the step ${step}.`,
   });
 }
 
-export function cancelButton({ id, workflow }) {
-  const grace = { name: "grace", type: "number", min: 0, step: "any", placeholder: "None" };
+export function cancelButton({ id, workflow, state }) {
+  const grace = { name: "grace", type: "number", min: 0, step: "any", placeholder: "No limit" };
+  // A running task may be in its first step, which its journal does not show yet.
+  const mayCompensate = Boolean(workflow) || state === "leased";
+
   return action("Cancel task", {
-    question: workflow
-      ? `Cancel task ${id} and its attached children? A grace period lets them compensate first.`
-      : `Cancel task ${id}? A running attempt loses its lease.`,
-    fields: () => workflow && field("Grace period, in seconds", grace),
+    question: mayCompensate
+      ? `Cancel task ${id} and its attached children? A workflow compensates first, unless the grace period is 0.`
+      : `Cancel task ${id}?`,
+    fields: () => mayCompensate && field("Grace period, in seconds", grace),
     run: async ({ grace }) => {
-      const grace_ms = Math.ceil(grace * 1000) || null;
+      const grace_ms = grace ? Math.ceil(grace * 1000) : null;
       await post(`/v1/tasks/${id}/cancel`, { grace_ms });
-      return grace_ms;
+      // A task without retention is gone as soon as it has ended.
+      const read = get(`/v1/tasks/${id}`).catch(unlessMissing);
+      return read.then((task) => task ?? { state: "cancelled" }, () => ({}));
     },
-    done: (grace_ms) => `Task ${id} is ${grace_ms ? "being cancelled" : "cancelled"}.`,
+    done: ({ state, finished }) =>
+      `Task ${id} is ${finished || state === "cancelled" ? state : "being cancelled"}.`,
     style: "danger",
   });
 }
 
-/** The dialog offers the name of the first signal among `entries` that is still pending. */
-export function signalButton({ id }, entries) {
+/**
+ * The dialog offers the name of the first signal among `entries` that is still pending.
+ * `readJournal` returns the latest entries by name.
+ */
+export function signalButton({ id }, entries, readJournal) {
   const awaited = entries.find((entry) => entry.kind === "signal" && !entry.settled);
   return action("Send signal", {
     question: `Send a signal to task ${id}. Its value cannot be changed afterwards.`,
@@ -51,8 +54,22 @@ export function signalButton({ id }, entries) {
       field("Name", { name: "name", value: awaited?.name, required: true }),
       field("Value, as text or JSON", { name: "value", autofocus: Boolean(awaited) }),
     ],
-    run: ({ name, value }) => put(`/v1/tasks/${id}/signals/${segment(name)}`, { value }),
-    done: `Task ${id} has the signal.`,
+    run: async ({ name, value }) => {
+      // Afterwards, a signal that was awaited looks like one that came early.
+      const entry = (await readJournal()).get(name);
+      await put(`/v1/tasks/${id}/signals/${segment(name)}`, { value });
+      return { name, entry };
+    },
+    done: ({ name, entry }) => {
+      if (entry?.kind !== "signal") {
+        return caveat(
+          `Nothing awaits the signal "${name}". It is stored, and stays unread until task ${id} asks for that exact name.`,
+        );
+      }
+      return entry.settled
+        ? caveat(`Nothing awaits the signal "${name}". Task ${id} had it already.`)
+        : `Task ${id} has the signal.`;
+    },
     role: "worker",
     style: awaited && "primary",
   });

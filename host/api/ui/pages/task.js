@@ -1,6 +1,6 @@
 // One task: its journal, its timeline, the reasons for each step, its events, input and result.
 
-import { get } from "../api.js";
+import { get, unlessMissing } from "../api.js";
 import { h } from "../dom.js";
 import { count, date, duration, firstLine, payload, percent, plural, sentence } from "../format.js";
 import {
@@ -20,9 +20,10 @@ import {
 import { taskEvents } from "./events.js";
 import { divergence, journalCard, journalRows, readJournal } from "./journal.js";
 import { isUnderway, taskOutput } from "./output.js";
+import { isRetryState, retryRefusal } from "./retries.js";
 import { runFacts, runNotices } from "./run-status.js";
 import { stopButton } from "./session-actions.js";
-import { canRetry, cancelButton, retryButton, signalButton } from "./task-actions.js";
+import { cancelButton, retryButton, signalButton } from "./task-actions.js";
 
 const LABEL_FAIRNESS_KEY = "quorate.fairness-key";
 const SUBMITTED = "Submitted";
@@ -40,12 +41,12 @@ async function agentNames({ state }, decisions) {
   const unknown = new Set(
     decisions.map((decision) => decision.agent).filter((id) => !state.names.has(id)),
   );
-  const lookUp = (id) =>
-    get(`/v1/agents/a${id}`).then(
-      (agent) => agent.spec.name,
-      () => null,
-    );
-  await Promise.all([...unknown].map(async (id) => state.names.set(id, await lookUp(id))));
+  const lookUp = async (id) => {
+    const agent = await get(`/v1/agents/a${id}`).catch(unlessMissing);
+    state.names.set(id, agent?.spec.name);
+  };
+  // The next refresh repeats a request that has failed.
+  await Promise.allSettled([...unknown].map(lookUp));
   return state.names;
 }
 
@@ -211,6 +212,9 @@ export async function task(route) {
     isUnderway(task) ? get(`${path}/progress`).catch(() => ({})) : {},
   ]);
 
+  const refusal = isRetryState(task) && (await retryRefusal(task, journal));
+  const canRetry = isRetryState(task) && !refusal;
+
   const entries = journalRows(task, journal, why.decisions.at(-1)?.at);
   const diverged = divergence(journal);
   const { namespace } = route.params;
@@ -227,12 +231,13 @@ export async function task(route) {
           : null,
         workflow?.name ?? spec.queue,
       ],
-      !task.finished && workflow && signalButton(task, entries),
-      canRetry(task) && retryButton(task, "primary"),
+      !task.finished && workflow && signalButton(task, entries, () => readJournal(task)),
+      canRetry && retryButton(task, "primary"),
       !task.finished && spec.session && stopButton(sessionOf(spec), task.id),
       !task.finished && cancelButton(task),
     ),
     runNotices(task, why.waits),
+    refusal && notice("info", `This task cannot be retried, because ${refusal}.`),
     diverged && notice("warn", h("strong", null, "A replay diverged: "), diverged),
     why.suspected &&
       notice("warn", "This task is suspected of crashing its worker. It runs alone after a second loss."),
@@ -242,7 +247,7 @@ export async function task(route) {
         h("progress", { max: 1e6, value: progress.done_ppm, "aria-label": "Progress" }),
         ` ${percent(progress.done_ppm / 1e6)} ${progress.note}`,
       ),
-    entries.length > 0 && (await journalCard(route, task, entries)),
+    entries.length > 0 && (await journalCard(route, task, entries, canRetry)),
     h(
       "div.columns",
       null,

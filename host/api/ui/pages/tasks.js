@@ -8,6 +8,7 @@ import {
   action,
   badge,
   card,
+  caveat,
   empty,
   filters,
   heading,
@@ -26,8 +27,9 @@ import {
   time,
   values,
 } from "../widgets.js";
-import { failingStep } from "./failing-step.js";
-import { canRetry, retryButton } from "./task-actions.js";
+import { findFailing } from "./failing.js";
+import { retryRefusals } from "./retries.js";
+import { retryButton } from "./task-actions.js";
 
 /** The most requests for one page. Each examines 10,000 tasks, which may all be children. */
 const SEARCHES_MAX = 6;
@@ -36,12 +38,15 @@ const SEARCHES_MAX = 6;
 const QUEUES_MAX = 1000;
 /** Not a state: a paused run is `retrying`, and is counted there. */
 const PAUSED = "paused";
+/** Not a state either: a run is queued or leased between the tries of a step. */
+const FAILING = "failing";
 
 const STATES = [
   ["", "All"],
   ["queued", "Queued"],
   ["leased", "Leased"],
   ["retrying", "Retrying"],
+  [FAILING, "Failing runs"],
   [PAUSED, "Paused runs"],
   ["completed", "Completed"],
   ["dead-letter", "Dead letters"],
@@ -51,8 +56,31 @@ const STATES = [
 function stateTabs(route, counts) {
   const total = (state) => (state ? (counts[state] ?? 0) : sum(Object.values(counts)));
   const option = ([state, label]) =>
-    state === PAUSED ? [state, label] : [state, label, " ", h("small", null, count(total(state)))];
+    state === PAUSED || state === FAILING
+      ? [state, label]
+      : [state, label, " ", h("small", null, count(total(state)))];
   return tabs(route, "Task states", "state", STATES.map(option));
+}
+
+/** Why a retry of `selection` has skipped tasks. It only counts them, but they still match. */
+async function skipReasons(selection) {
+  const { tasks } = await get("/v1/tasks", { ...selection, limit: PAGE_SIZE });
+  const refusals = await retryRefusals(tasks);
+  const reasonOf = ({ id, run }) =>
+    refusals.get(id) ??
+    (selection.paused && run?.until_retry && "it may have had its effect, so retry it by itself");
+
+  return [...new Set(tasks.map(reasonOf).filter(Boolean))];
+}
+
+function retrySummary({ count, skipped, reasons }) {
+  const queued = `Queued ${plural(count, "task")} again.`;
+  if (!skipped) return queued;
+
+  const why = reasons.length
+    ? `${skipped === 1 ? "" : ", such as a task"} because ${reasons.join(", or because ")}.`
+    : ". Press Retry on a task for its reason.";
+  return caveat(`${queued} Skipped ${plural(skipped, "task")}${why}`);
 }
 
 /** `selection` has the list's filters, so the button retries no task that they hide. */
@@ -64,9 +92,13 @@ function retryAllButton(selection, isNarrowed) {
 
   return action("Retry all", {
     question: `Queue every ${what}${which} in ${scope} again, including child tasks?`,
-    run: () => post("/v1/tasks:retry", selection),
-    done: ({ count, skipped }) =>
-      `Queued ${plural(count, "task")} again.${skipped ? ` Skipped ${skipped} past their deadline.` : ""}`,
+    run: async () => {
+      const result = await post("/v1/tasks:retry", selection);
+      // The retry has been made, so a failed read must not report it as failed.
+      const reasons = result.skipped ? await skipReasons(selection).catch(() => []) : [];
+      return { ...result, reasons };
+    },
+    done: retrySummary,
     style: "primary",
   });
 }
@@ -104,7 +136,7 @@ function childrenToggle({ path, params }) {
 /** A task's id, above its session, its idempotency key or its name in its parent's journal. */
 function identity({ id, spec, workflow }, { namespace }) {
   const name = spec.session ?? spec.idempotency_key ?? workflow?.name;
-  return [link(["tasks", id], { namespace }, mono(id)), name && h("div", null, name)];
+  return [link(["tasks", id], { namespace }, h("code.id", null, id)), name && h("div", null, name)];
 }
 
 function progress({ workflow }) {
@@ -117,14 +149,17 @@ function progress({ workflow }) {
 }
 
 function failingCell(task) {
-  const { step, tries } = failingStep(task) ?? {};
+  const { step, tries } = task.run?.failing ?? {};
   if (!step) return NONE;
-  return [mono(step), tries && h("div.muted", null, `failed ${plural(tries, "time")}`)];
+  return [mono(step), h("div.muted", null, `failed ${plural(tries, "time")}`)];
 }
 
 function subtitle({ namespace, params }) {
   if (params.state === PAUSED) {
     return `Runs and children in namespace ${namespace} that paused after a failure. Tasks in a paused queue are under Queued.`;
+  }
+  if (params.state === FAILING) {
+    return `Tasks in namespace ${namespace} whose latest attempt or step failed, and that are still being retried.`;
   }
   if (params.children) return `All tasks in namespace ${namespace}, newest first.`;
   return `Runs in namespace ${namespace}, newest first. The counts include their children.`;
@@ -135,17 +170,14 @@ export async function tasks(route) {
   const { state, queue, cursor, idempotency_key } = params;
   const [capability, label] = [values(params.capability), values(params.label)];
   const isPaused = state === PAUSED;
-  const status = isPaused ? { paused: true } : { state };
+  const isFailing = state === FAILING;
+  const status = isPaused ? { paused: true } : !isFailing && { state };
   const selection = { namespace, queue, capability, label, ...status };
 
-  const page = await search({
-    ...selection,
-    idempotency_key,
-    cursor,
-    order: "newest",
-    // The parent of a paused child only waits, so a list of runs would hide the failure.
-    roots: params.children || isPaused ? null : true,
-  });
+  const query = { ...selection, idempotency_key, cursor, order: "newest" };
+  // The parent of a failing or paused child only waits, so a list of runs would hide the failure.
+  const roots = params.children || isPaused ? null : true;
+  const page = await (isFailing ? findFailing(query) : search({ ...query, roots }));
   const held = await pausedQueues(namespace, page.tasks);
   const queueCell = ({ spec, finished }) => [
     spec.queue,
@@ -155,6 +187,14 @@ export async function tasks(route) {
   const any = (has) => page.tasks.some(has);
   const hasLabels = any((task) => Object.keys(ownLabels(task.spec)).length > 0);
   const isFailures = isPaused || state === "dead-letter";
+  if (isFailures) route.state.refusals = await retryRefusals(page.tasks, route.state.refusals);
+  const retryCell = (task) => {
+    const refusal = route.state.refusals.get(task.id);
+    if (!refusal) return retryButton(task);
+    return h("small.muted", { title: `Because ${refusal}` }, "No retry");
+  };
+  const errorCell = ({ error, run }) =>
+    h("span.clamp", null, firstLine(error ?? run?.failing?.error ?? ""));
   const hasOtherFilters = params.capability || params.label || idempotency_key;
   // A retry cannot select by idempotency key.
   const canRetryAll = isFailures && page.tasks.length > 0 && !idempotency_key;
@@ -170,7 +210,7 @@ export async function tasks(route) {
     heading(
       "Tasks",
       subtitle(route),
-      !isPaused && childrenToggle(route),
+      !isPaused && !isFailing && childrenToggle(route),
       canRetryAll && retryAllButton(selection, hasOtherFilters),
     ),
     page.skipped > 0 &&
@@ -201,18 +241,18 @@ export async function tasks(route) {
           ["Capabilities", (task) => tags(task.spec.capabilities)],
           hasLabels && ["Labels", (task) => labels(ownLabels(task.spec))],
           isPaused && ["Version", ({ run }) => (run?.version ? shortVersion(run.version) : NONE)],
-          isPaused && ["Failing step", failingCell, "tight"],
-          isFailures && ["Error", (task) => h("span.clamp", null, firstLine(task.error ?? ""))],
+          (isPaused || isFailing) && ["Failing step", failingCell, "tight"],
+          (isFailures || isFailing) && ["Error", errorCell],
           !isPaused && [attemptsTitle, (task) => count(task.attempts), "number"],
           isPaused
             ? ["Paused", (task) => time(task.run?.paused), "number"]
             : ["Submitted", (task) => time(task.created), "number"],
-          !isFailures && [
+          !isFailures && !isFailing && [
             "Took",
             (task) => (task.finished ? duration(task.finished - task.created) : NONE),
             "number",
           ],
-          isFailures && ["", (task) => canRetry(task) && retryButton(task), "control"],
+          isFailures && ["", retryCell, "control"],
         ],
         nothing,
       ),

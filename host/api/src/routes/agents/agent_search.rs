@@ -1,10 +1,13 @@
 //! Reads of the agent registry: `GET /v1/agents`, and the check behind a call's `?wait=false`.
 
+use quorate_types::agent::AgentStatus;
 use quorate_types::agent::{AgentDetail, AgentQuery};
+use quorate_types::http::Registered;
 use quorate_types::http::{AgentInfo, AgentInfoPage};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::service::{Consistency, op};
 use quorate_types::view::CallSpec;
+use quorate_types::worker_stream::SuccessorQuery;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -70,6 +73,35 @@ pub(crate) async fn one(input: &Input) -> ApiResult<Json<OneAgent>> {
     let agent = input.request(op::agent(input.id()?, consistency)).await?;
     let agent = only(with_routing(input, vec![agent]).await?)?;
     Ok(Json(OneAgent { agent, stale: consistency == Consistency::Stale }))
+}
+
+/// Whether another agent could take a draining worker's task now.
+pub(crate) async fn has_successor(input: &Input, wanted: SuccessorQuery) -> ApiResult<bool> {
+    input.access.check_namespace(&wanted.namespace)?;
+    let query = AgentQuery {
+        namespace: Some(wanted.namespace),
+        capabilities: wanted.capabilities.into(),
+        callable: false,
+        after: None,
+        limit: Some(BATCH),
+    };
+    let mut agents = input.request(op::find_agents(query, Consistency::Stale)).await?.agents;
+
+    agents.retain(|other| {
+        let queues = &other.options.queues;
+        let has_queue = queues.is_empty() || queues.contains(&wanted.queue);
+        other.agent.id != wanted.agent.id && other.status == AgentStatus::Up && has_queue
+    });
+    let ids: Vec<_> = agents.iter().map(|other| other.agent.id).collect();
+    let routing = input.request(op::agent_routing(ids.clone())).await?;
+    Ok(ids.iter().any(|id| routing.get(id).is_none_or(|routing| !routing.paused)))
+}
+
+/// Whether a later registration has this agent's name. The cluster may also just have retired it.
+pub(crate) async fn is_replaced(input: &Input, agent: Registered, name: &str) -> ApiResult<bool> {
+    let current = input.request(op::agent(agent.id, Consistency::Linearizable)).await?;
+    let is_later = current.agent.incarnation > agent.incarnation && current.agent.spec.name == name;
+    Ok(is_later && current.status != AgentStatus::Down)
 }
 
 /// Adds each agent's labels and metrics, as this node knows them.

@@ -32,7 +32,7 @@ pub(crate) async fn progress(input: &Input, body: ReportProgress) -> ApiResult<N
     report_progress(input, input.id()?, body).await
 }
 
-pub(super) async fn report_progress(
+pub(crate) async fn report_progress(
     input: &Input,
     task: TaskId,
     body: ReportProgress,
@@ -50,7 +50,7 @@ pub(crate) async fn task_output(input: &Input, body: TaskOutput) -> ApiResult<No
     write_task_output(input, input.id()?, body).await
 }
 
-pub(super) async fn write_task_output(
+pub(crate) async fn write_task_output(
     input: &Input,
     task: TaskId,
     body: TaskOutput,
@@ -60,46 +60,62 @@ pub(super) async fn write_task_output(
 }
 
 pub(crate) async fn call_output(input: &Input, body: CallOutput) -> ApiResult<NoContent> {
-    write_call_output(input, input.id()?, body).await
+    write_call_output(input, input.id()?, body, false).await
 }
 
-pub(super) async fn write_call_output(
+pub(crate) async fn write_call_output(
     input: &Input,
     call: WorkerCallId,
     body: CallOutput,
+    is_last: bool,
 ) -> ApiResult<NoContent> {
     let part = part(body.offset, body.chunk)?;
-    send(input, WorkerRequest::CallOutput { call, part, is_last: false }).await
-}
-
-pub(crate) async fn finish_reply(
-    input: &Input,
-    offset: u64,
-    rest: Payload,
-) -> ApiResult<NoContent> {
-    let (call, part) = (input.id()?, part(offset, rest)?);
-    send(input, WorkerRequest::CallOutput { call, part, is_last: true }).await
+    send(input, WorkerRequest::CallOutput { call, part, is_last }).await
 }
 
 /// Answers once the caller has read enough for the next part. A response has no size limit.
 pub(crate) async fn response(input: &Input, body: ResponsePart) -> ApiResult<NoContent> {
+    respond(input, input.id()?, body).await
+}
+
+pub(crate) async fn respond(
+    input: &Input,
+    call: WorkerCallId,
+    body: ResponsePart,
+) -> ApiResult<NoContent> {
     let ResponsePart { head, offset, chunk, end, .. } = body;
     head.as_ref().map(ResponseHead::check).transpose()?;
-    let (call, part) = (input.id()?, inline_part(offset, chunk)?);
+    let part = inline_part(offset, chunk)?;
     send(input, WorkerRequest::CallResponse { call, head, part, is_last: end }).await
 }
 
 pub(crate) async fn defer_task(input: &Input, body: DeferTask) -> ApiResult<NoContent> {
+    defer_leased(input, input.id()?, body).await
+}
+
+pub(crate) async fn defer_leased(
+    input: &Input,
+    task: TaskId,
+    body: DeferTask,
+) -> ApiResult<NoContent> {
     let DeferTask { token, delay_ms, reason } = body;
     check_delay(delay_ms)?;
     let reason = clipped(reason, REASON_BYTES_MAX);
-    let defer = WorkerRequest::DeferTask(Deferral { task: input.id()?, token, delay_ms, reason });
+    let defer = WorkerRequest::DeferTask(Deferral { task, token, delay_ms, reason });
     input.commit(Request::Worker(defer)).await
 }
 
 pub(crate) async fn pause(input: &Input, body: PauseTask) -> ApiResult<NoContent> {
+    pause_leased(input, input.id()?, body).await
+}
+
+pub(crate) async fn pause_leased(
+    input: &Input,
+    task: TaskId,
+    body: PauseTask,
+) -> ApiResult<NoContent> {
     let reason = clipped(body.reason, REASON_BYTES_MAX);
-    let pause = Pause { task: input.id()?, token: body.token, reason };
+    let pause = Pause { task, token: body.token, reason, until_retry: body.until_retry };
     input.commit(Request::Worker(WorkerRequest::PauseTask(pause))).await
 }
 
@@ -123,9 +139,17 @@ pub(crate) async fn cancelling(input: &Input, body: TaskIds) -> ApiResult<Json<T
 }
 
 pub(crate) async fn defer_call(input: &Input, body: DeferCall) -> ApiResult<NoContent> {
+    hand_back_call(input, input.id()?, body).await
+}
+
+pub(crate) async fn hand_back_call(
+    input: &Input,
+    call: WorkerCallId,
+    body: DeferCall,
+) -> ApiResult<NoContent> {
     let DeferCall { delay_ms, reason } = body;
     check_delay(delay_ms)?;
-    let (call, reason) = (input.id()?, clipped(reason, REASON_BYTES_MAX));
+    let reason = clipped(reason, REASON_BYTES_MAX);
     send(input, WorkerRequest::DeferCall { call, delay_ms, reason }).await
 }
 

@@ -27,17 +27,20 @@ use quorate_types::problem::Problem;
 use quorate_types::routing::CallHints;
 use quorate_types::service::Source;
 use quorate_types::view::{CallEvent, CallSpec};
-use quorate_types::{AgentId, Payload, PolicyEpoch, RequestError};
+use quorate_types::{AgentId, ErrorCode, Payload, PolicyEpoch, RequestError, TraceId};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::routes::tasks::task_output::split_event;
+use crate::server::access::Access;
 use crate::server::answer::raw_answer;
 use crate::server::connection::CallInProgress;
 use crate::server::input::deadline;
 use crate::server::operation::OCTET_STREAM;
+use crate::server::response_body::Charged;
+use crate::server::response_budget::Account;
 use crate::server::sse::{EventData, sse};
 use crate::server::state::{GRACE, deadline_error};
 use crate::server::{Api, ApiError, ApiResult, Input};
@@ -94,7 +97,10 @@ pub(crate) async fn call(input: &Input) -> ApiResult<CallReply> {
         let spent_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         spec.deadline_ms = deadline_ms.saturating_sub(spent_ms).max(1);
     }
-    let mut source = Events::start(&input.api, spec, started + Duration::from_millis(deadline_ms))?;
+    let until = started + Duration::from_millis(deadline_ms);
+    // A buffered reply is read as it arrives, and is charged once it is whole.
+    let reader = (wants_events || streamed).then(|| input.account.clone());
+    let mut source = Events::start(&input.api, &input.access, reader, spec, until)?;
     // Wait for the first event before sending headers, so that an error keeps its status code.
     let first = source.next().await.map_err(|error| match (warning, error.problem()) {
         (Some(warning), problem) => {
@@ -193,23 +199,40 @@ pub(super) struct Events {
     source: Box<dyn Source<Result<CallEvent, RequestError>>>,
     until: Instant,
     idempotent: bool,
+    trace: TraceId,
+    /// Whether the caller may read why an agent has failed.
+    shows_causes: bool,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Events {
-    pub(super) fn start(api: &Api, spec: CallSpec, deadline: Instant) -> ApiResult<Self> {
+    /// `reader` is the account of a client that reads the chunks at its own pace.
+    pub(super) fn start(
+        api: &Api,
+        access: &Access,
+        reader: Option<Account>,
+        spec: CallSpec,
+        deadline: Instant,
+    ) -> ApiResult<Self> {
         // A larger body has a budget of its own.
         let bytes = if spec.body.len() > CALL_BYTES_MAX { 0 } else { spec.body.len() };
         Ok(Self {
             until: deadline + GRACE,
             idempotent: spec.idempotent,
+            trace: spec.trace,
+            shows_causes: access.call_only().is_none(),
             _permit: api.admission.admit_call(bytes)?,
-            source: api.node.call(spec),
+            source: match reader {
+                Some(account) => api.node.call_within(spec, Box::new(account)),
+                None => api.node.call(spec),
+            },
         })
     }
 
     async fn next(&mut self) -> Result<CallEvent, ApiError> {
-        Ok(self.next_raw().await?)
+        let event = self.next_raw().await;
+        // The middleware cannot add the trace id to a problem within a stream.
+        event.map_err(|error| Problem { trace: Some(self.trace), ..error.into() }.into())
     }
 
     /// Like [`Self::next`], but returns the node's error unconverted.
@@ -222,7 +245,21 @@ impl Events {
                 RequestError::Timeout(RequestError::with_doubt("no reply before the deadline"))
             }
         };
-        event.map_err(late)?.ok_or_else(cut)?
+        event.map_err(late)?.ok_or_else(cut)?.map_err(|error| self.for_caller(error))
+    }
+
+    /// An agent's error is meant for its developers, and may quote anything, such as a password.
+    fn for_caller(&self, error: RequestError) -> RequestError {
+        if self.shows_causes || !matches!(error, RequestError::Agent(_)) {
+            return error;
+        }
+
+        let code = error.code();
+        let cause = ErrorCode::unmark(error.to_string());
+        tracing::info!(trace = %self.trace, cause, "a call failed; its caller is not told the cause");
+
+        let reason = "this token may not read the cause; the node logs it with the trace id";
+        RequestError::Agent(code.mark(reason))
     }
 }
 
@@ -273,10 +310,10 @@ pub(super) fn add_headers(headers: &mut HeaderMap, (agent, epoch, attempts): Rou
     headers.insert(ATTEMPTS, attempts.into());
 }
 
-/// The error that ends a streamed reply without its final chunk.
-pub(super) async fn abort(error: &ApiError) -> io::Error {
+/// The error that ends a streamed response without its final chunk.
+pub(crate) async fn abort(error: &ApiError) -> io::Error {
     let detail = error.problem().detail.clone();
-    tracing::info!(detail, "streamed reply aborted");
+    tracing::info!(detail, "streamed response aborted");
     // The error closes the connection at once, so let buffered data flush first.
     tokio::task::yield_now().await;
     io::Error::other(detail)
@@ -304,5 +341,5 @@ fn stream_of(source: Events, first: CallEvent) -> Response {
     });
     let trailer = [HEADER_AGENT, HEADER_POLICY_EPOCH, HEADER_ATTEMPTS].join(", ");
     let headers = [(CONTENT_TYPE, "application/octet-stream".to_owned()), (TRAILER, trailer)];
-    (headers, Body::new(StreamBody::new(frames))).into_response()
+    (Extension(Charged), headers, Body::new(StreamBody::new(frames))).into_response()
 }

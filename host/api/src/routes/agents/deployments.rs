@@ -8,14 +8,14 @@ use quorate_types::deployment::{
     CheckedComponent, DeploymentDetail, DeploymentName, DeploymentRequest, DeploymentSpec,
     DeploymentView, Deployments, Replicas,
 };
-use quorate_types::feature_level::FEATURE_LEVEL_SOURCE;
-use quorate_types::http::agreed_namespace;
+use quorate_types::http::{agreed_namespace, check_addressable};
 use quorate_types::plugin::Version;
 use quorate_types::service::{Consistency, op};
 use quorate_types::{Digest, Request, RequestError, Time};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use crate::routes::blobs::check_readable;
 use crate::server::answer::{Json, NoContent};
 use crate::server::input::only;
 use crate::server::{ApiError, ApiResult, Input, body};
@@ -97,7 +97,7 @@ pub(crate) async fn one(input: &Input) -> ApiResult<Json<DeploymentDetail>> {
 
     // Only the leader counts the runs, and a stale read must work without one.
     let mut kept = Vec::new();
-    if consistency != Consistency::Stale && input.api.node.feature_level() >= FEATURE_LEVEL_SOURCE {
+    if consistency != Consistency::Stale {
         kept = input.request(op::kept_versions(name_of(input))).await?;
     }
     Ok(Json(DeploymentDetail::new(view, kept)))
@@ -121,7 +121,12 @@ async fn component_of(input: &Input) -> Result<(Digest, DeploymentSpec), ApiErro
     let Source { namespace, plugin, digest } = source;
     agreed_namespace(Some(&input.namespace()), namespace)?;
     check_council_grant(input, &spec)?;
-    input.warn_of_capabilities(spec.capabilities.as_ref().map_or(&[], |set| set.names()));
+
+    let capabilities = spec.capabilities.as_ref().map_or(&[][..], |set| set.names());
+    capabilities.iter().try_for_each(|name| check_addressable("a capability", name))?;
+    spec.swarms.iter().try_for_each(|name| check_addressable("a swarm", name))?;
+    input.warn_of_capabilities(capabilities);
+
     let digest = match (plugin, digest) {
         (None, Some(digest)) => digest,
         (Some(plugin), None) => release(input, &plugin).await?,
@@ -133,6 +138,11 @@ async fn component_of(input: &Input) -> Result<(Digest, DeploymentSpec), ApiErro
         }
     };
     input.audit("digest", digest.short());
+
+    check_readable(input, digest).await?;
+    for mount in spec.mounts.values() {
+        check_readable(input, mount.digest).await?;
+    }
     Ok((digest, spec))
 }
 
@@ -218,8 +228,6 @@ pub(crate) async fn gather(
     for (member, answer) in members.iter().zip(join_all(answers).await) {
         match answer {
             Ok(lines) => logs.lines.extend(lines),
-            // The cluster's feature level is too low.
-            Err(error @ RequestError::Conflict(_)) => return Err(error.into()),
             Err(_) => logs.missing.push(member.node),
         }
     }

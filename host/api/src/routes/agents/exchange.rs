@@ -18,21 +18,21 @@ use quorate_types::http::{
 use quorate_types::limits::{CALL_BYTES_MAX, REASON_BYTES_MAX};
 use quorate_types::problem::Problem;
 use quorate_types::service::{Consistency, NodePhase, op};
+use quorate_types::task::LABEL_SESSION;
 use quorate_types::text::clipped;
+use quorate_types::view::LeaseGrant;
 use quorate_types::worker::{
-    AttemptEnd, EXCHANGE_ITEMS_MAX, PolledWork, WorkPoll, WorkerCallId, WorkerRequest,
+    AttemptEnd, EXCHANGE_ITEMS_MAX, Work, WorkPoll, WorkerCallId, WorkerRequest,
 };
 use quorate_types::{AgentId, Payload, Request, RequestError, ShardLayout, TaskId, Token, cbor};
 
 use super::poll::{hand_back, take_work};
-use super::push::{Push, PushEvent};
 use crate::routes::blobs::check_payload_within;
 use crate::routes::tasks::effects::LeasedTask;
 use crate::routes::tasks::journal::write_exchanged;
 use crate::server::access::Access;
-use crate::server::answer::{Either, Json, NoContent};
+use crate::server::answer::{Json, NoContent};
 use crate::server::ownership::Resource;
-use crate::server::sse::Events;
 use crate::server::wire::{ExchangedBody, WorkBody};
 use crate::server::{Api, ApiResult, Input, only};
 
@@ -43,7 +43,8 @@ pub(crate) async fn reply(input: &Input, body: CallAnswer) -> ApiResult<NoConten
     let id = input.id()?;
     let CallAnswer { result, error, retry } = body;
     if let (Some(offset), Some(rest), None) = (input.params.one("offset")?, &result, &error) {
-        return super::attempts::finish_reply(input, offset, rest.clone()).await;
+        let rest = quorate_types::http::CallOutput { offset, chunk: rest.clone() };
+        return super::attempts::write_call_output(input, id, rest, true).await;
     }
     let replies = vec![checked_reply(CallReport { id, result, error, retry })?];
     let request = op::report(WorkerRequest::Reply(replies));
@@ -51,18 +52,14 @@ pub(crate) async fn reply(input: &Input, body: CallAnswer) -> ApiResult<NoConten
     Ok(NoContent)
 }
 
-pub(crate) async fn exchange(
-    input: &Input,
-    exchange: Exchange,
-) -> ApiResult<Either<Json<ExchangedBody>, Events<PushEvent>>> {
+pub(crate) async fn exchange(input: &Input, exchange: Exchange) -> ApiResult<Json<ExchangedBody>> {
     let agent = input.id()?;
-    let push = Push::requested(input, agent, &exchange)?;
     if !exchange.writes.is_empty() {
         // The request's body may have taken long to arrive.
         input.access.check_valid(&input.api)?;
         let reported = Box::pin(report_with_writes(input, agent, exchange));
         let body = input.access.while_valid(&input.api, reported).await??;
-        return Ok(Either::Left(Json(body)));
+        return Ok(Json(body));
     }
 
     let outcome = run(&input.api, &input.access, agent, exchange, input.deadline()).await;
@@ -72,11 +69,7 @@ pub(crate) async fn exchange(
         input.access.check_valid(&input.api)?;
     }
 
-    let outcome = outcome?;
-    Ok(match push.filter(|_push| has_work) {
-        Some(push) => Either::Right(push.start(outcome.results, outcome.replies, outcome.work)),
-        None => Either::Left(Json(outcome.into_body(input))),
-    })
+    Ok(Json(outcome?.into_body(input)))
 }
 
 /// Sends writes to journals and the other reports at once, so that they can share a commit.
@@ -113,19 +106,18 @@ async fn report_with_writes(
 /// The receipts of an exchange, and the work that it has taken.
 #[derive(Default)]
 pub(crate) struct Outcome {
-    results: Vec<Receipt>,
-    replies: Vec<Receipt>,
-    pub(crate) work: PolledWork,
+    pub(crate) results: Vec<Receipt>,
+    pub(crate) replies: Vec<Receipt>,
+    pub(crate) work: Work,
 }
 
 impl Outcome {
     fn into_body(self, input: &Input) -> ExchangedBody {
-        let work = WorkBody::new(self.work, input.shape, &input.api);
+        let work = WorkBody::new(self.work, &input.api);
         ExchangedBody::new(self.results, self.replies, work)
     }
 }
 
-/// The native stream has the released shape.
 impl TryFrom<Outcome> for Exchanged {
     type Error = RequestError;
 
@@ -135,9 +127,17 @@ impl TryFrom<Outcome> for Exchanged {
                           that registers with `passthrough` must poll over HTTP";
             return Err(RequestError::Invalid(reason.to_owned()));
         }
-        let leases = work.leases.into_iter().map(Into::into).collect();
+        let leases = work.leases.into_iter().map(stream_lease).collect();
         Ok(Self { results, replies, leases, calls: work.calls, cancelled: work.cancelled })
     }
+}
+
+/// A lease on the native stream has no state or journal, and names its session only in a label.
+fn stream_lease(LeaseGrant { lease, mut spec, .. }: LeaseGrant) -> LeaseGrant {
+    if let Some(session) = spec.session.take() {
+        spec.labels.insert(LABEL_SESSION.to_owned(), session.name);
+    }
+    LeaseGrant { lease, spec, state: None, journal: None }
 }
 
 /// Runs an exchange. The reports and the poll each get `deadline_ms`, the poll after its wait.
@@ -164,7 +164,7 @@ pub(crate) async fn run(
     let max = if has_reports && api.node.phase() == NodePhase::Stopping { 0 } else { max };
     let is_heartbeat = is_empty || holding.as_ref().is_some_and(|tokens| !tokens.is_empty());
     let effects = effects_by_lease(effects, &results)?;
-    let results = pin!(check_results(api, results, effects, deadline_ms));
+    let results = pin!(check_results(api, access, results, effects, deadline_ms));
     let results = while_valid(api, access, results).await?;
     let overlaps =
         replies.is_empty() && results.is_one_request() && api.node.layout() == ShardLayout::ONE;
@@ -208,7 +208,7 @@ pub(crate) async fn run(
         let (results, replies, heartbeat) = receipts.inspect_err(|_ended| hand_back(api, &work))?;
 
         // An error would lose the work that the poll has taken.
-        if work == PolledWork::default() {
+        if work == Work::default() {
             heartbeat?;
         }
         (results, replies, work)
@@ -221,7 +221,7 @@ pub(crate) async fn run(
         let work = if max > 0 {
             take_work(api, access, poll, deadline_ms).await?
         } else {
-            PolledWork::default()
+            Work::default()
         };
         (results, replies, work)
     };
@@ -340,6 +340,7 @@ fn effects_by_lease(
 
 async fn check_results(
     api: &Api,
+    access: &Access,
     reports: Vec<TaskReport>,
     mut effects: EffectsByLease,
     deadline_ms: u64,
@@ -351,8 +352,8 @@ async fn check_results(
             let group = group.ok_or_else(|| RequestError::NotFound(format!("task {task}")))?;
             let result = outcome(result, error, retry)?;
             if let Ok(payload) = &result {
-                let checked = check_payload_within(api, deadline_ms, "the result", payload).await;
-                checked.map_err(|error| error.problem().clone())?;
+                let checked = check_payload_within(api, access, deadline_ms, "the result", payload);
+                checked.await.map_err(|error| error.problem().clone())?;
             }
 
             let mut end = AttemptEnd::new(task, token, result);
@@ -360,7 +361,7 @@ async fn check_results(
                 && let Some(ResultEffects { state, append, events, .. }) =
                     effects.remove(&(task, token))
             {
-                let leased = LeasedTask { api, task, token, deadline_ms };
+                let leased = LeasedTask { api, access, task, token, deadline_ms };
                 let checked = leased.checked_effects(state, append, events).await;
                 end.effects = checked.map_err(|error| error.problem().clone())?;
             }

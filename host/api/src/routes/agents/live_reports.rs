@@ -122,7 +122,7 @@ async fn report_one(input: &Input, report: LiveReport) -> ApiResult<LiveAnswer> 
         (None, Some(call), Some(reply)) if !is_on_task => {
             let agent = Resource::Agent(call.agent);
             ownership::check_resource(input, "call", agent, &call.to_string()).await?;
-            write_call_output(input, call, reply).await?;
+            write_call_output(input, call, reply, false).await?;
             return Ok(LiveAnswer::Empty {});
         }
         _ => {

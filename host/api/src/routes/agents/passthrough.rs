@@ -28,6 +28,7 @@ pub(crate) use self::body::read_body;
 use super::calls::Events;
 use crate::server::access::Access;
 use crate::server::body::{drain, is_sent_unasked};
+use crate::server::connection::Slot;
 use crate::server::middleware::PASSTHROUGH_PREFIX as PREFIX;
 use crate::server::{ApiError, ApiResult, Shared};
 
@@ -65,7 +66,8 @@ async fn forward(api: Shared, access: Access, parts: &Parts, content: &mut Body)
     let trace = parts.extensions.get::<TraceId>().copied().unwrap_or_default();
     let spec = request::call_of(&api, &access, parts, content, trace).await?;
     let (deadline, idempotent) = (Duration::from_millis(spec.deadline_ms), spec.idempotent);
-    let events = Events::start(&api, spec, Instant::now() + deadline)?;
+    let reader = api.account(Slot::among(&parts.extensions));
+    let events = Events::start(&api, &access, Some(reader), spec, Instant::now() + deadline)?;
 
     let is_head = parts.method == Method::HEAD;
     let mut closing = api.closing();
@@ -82,10 +84,11 @@ async fn forward(api: Shared, access: Access, parts: &Parts, content: &mut Body)
     };
 
     let has_failed_in_doubt = match &result {
-        // With 503, a server says that it has not taken the request.
+        // With 503 or a status of `--retry-on`, a server says that it has not taken the request.
         Ok(response) => {
             response.status().is_server_error()
                 && response.status() != StatusCode::SERVICE_UNAVAILABLE
+                && response.extensions().get::<response::Refused>().is_none()
         }
         // A node that stops ends its calls as unavailable, whether or not they have started.
         Err(error) => {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join;
 use quorate_types::service::op;
-use quorate_types::worker::{PolledWork, WorkPoll, WorkerRequest};
+use quorate_types::worker::{Work, WorkPoll, WorkerRequest};
 use quorate_types::{AgentId, Incarnation, Reply, Request, RequestError};
 
 use crate::server::Api;
@@ -17,19 +17,19 @@ use crate::server::access::Access;
 /// The time in which the node must end a poll, or take its calls back.
 const CLEANUP_MS: u64 = 2_000;
 
-pub(super) async fn take_work(
+pub(crate) async fn take_work(
     api: &Api,
     access: &Access,
     poll: WorkPoll,
     deadline_ms: u64,
-) -> Result<PolledWork, RequestError> {
+) -> Result<Work, RequestError> {
     let worker = (poll.agent, poll.incarnation);
     let deadline_ms = poll.wait_ms + deadline_ms;
     let request = Request::Worker(WorkerRequest::Poll(poll));
 
     let reply = await_work(api, access, worker, request, deadline_ms).await?;
     if let Reply::Leases(leases) = reply {
-        Ok(PolledWork { leases, ..PolledWork::default() })
+        Ok(Work { leases, ..Work::default() })
     } else if let Reply::Work(work) = reply {
         Ok(work)
     } else {
@@ -89,7 +89,7 @@ async fn pause(api: &Api, (agent, incarnation): (AgentId, Incarnation)) {
 }
 
 /// Returns withheld calls to their queue. A worker recovers its leases with `holding`.
-pub(super) fn hand_back(api: &Api, work: &PolledWork) {
+pub(super) fn hand_back(api: &Api, work: &Work) {
     for call in work.calls.iter().filter(|call| call.reply).map(|call| call.id) {
         let reason = "the worker's token has ended".to_owned();
         let defer = WorkerRequest::DeferCall { call, delay_ms: 0, reason };

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_types::agent::{AgentOptions, Registration};
-use quorate_types::http::{Registered, agreed_namespace};
+use quorate_types::http::{Registered, agreed_namespace, check_addressable};
 use quorate_types::limits::{CAPABILITIES_MAX, LABELS_MAX, SLOTS_PER_AGENT_MAX};
 use quorate_types::member::Labels;
 use quorate_types::routing::{AgentProfile, WEIGHT_MAX};
@@ -73,28 +73,66 @@ pub(crate) struct RegistrationBody {
     #[serde(default)]
     #[schemars(length(min = 1, max = VERSION_BYTES_MAX))]
     version: Option<String>,
-    /// The capabilities whose runs pause on failure, instead of becoming dead letters.
+    /// The capabilities whose tasks pause on failure even before they have begun a step.
     #[serde(default)]
     #[schemars(inner(length(min = 1)))]
     pausing: BTreeSet<String>,
+    /// The capabilities whose runs become dead letters instead of pausing. Send this field, even
+    /// empty, only if the worker checks its replays for divergence.
+    #[serde(default)]
+    failing: Option<BTreeSet<String>>,
 }
 
 pub(crate) async fn register(
     input: &Input,
     body: RegistrationBody,
 ) -> ApiResult<Created<Warned<Registered>>> {
+    let agent = commit(input, body).await?;
+    let Json(body) = input.with_warnings(agent);
+    Ok(Created { location: format!("/v1/agents/{}", agent.id), body })
+}
+
+impl RegistrationBody {
+    pub(crate) fn new(worker: quorate_types::http::Registration, profile: AgentProfile) -> Self {
+        Self {
+            namespace: worker.namespace,
+            name: worker.name,
+            capabilities: worker.capabilities,
+            slots: worker.slots,
+            labels: profile.labels,
+            weight: profile.weight,
+            standby_for: worker.standby_for,
+            calls: worker.calls,
+            passthrough: profile.passthrough,
+            streamed_bodies: profile.streamed_bodies,
+            queues: worker.queues,
+            swarms: worker.swarms,
+            version: profile.version,
+            pausing: profile.pausing,
+            failing: profile.failing,
+        }
+    }
+}
+
+pub(crate) async fn commit(input: &Input, body: RegistrationBody) -> ApiResult<Registered> {
     if body.name.is_empty() || body.capabilities.is_empty() || body.slots == 0 {
         return Err(ApiError::invalid(
             "an agent needs a name, at least one capability and at least one slot",
             "set `name`, `capabilities` and `slots`",
         ));
     }
+    check_addressable("the agent's name", &body.name)?;
+    body.capabilities.iter().try_for_each(|name| check_addressable("a capability", name))?;
+    body.queues.iter().try_for_each(|name| check_addressable("a queue", name))?;
+    body.swarms.iter().try_for_each(|name| check_addressable("a swarm", name))?;
+
     input.warn_of_capabilities(&body.capabilities);
     let namespace = agreed_namespace(input.named_namespace(), body.namespace)?;
     input.access.check_namespace(&namespace)?;
     let mut profile = AgentProfile::new(body.labels, body.weight, body.passthrough);
     profile.version = body.version;
     profile.pausing = body.pausing;
+    profile.failing = body.failing;
     profile.streamed_bodies = body.streamed_bodies;
     profile.check()?;
 
@@ -129,6 +167,5 @@ pub(crate) async fn register(
 
     let identity = input.identity(&namespace, &request.request);
     let (id, incarnation) = input.write_as(identity, request, input.deadline()).await?;
-    let Json(body) = input.with_warnings(Registered { id, incarnation });
-    Ok(Created { location: format!("/v1/agents/{id}"), body })
+    Ok(Registered { id, incarnation })
 }

@@ -17,6 +17,7 @@ use serde::Deserialize;
 use crate::server::answer::{NoContent, raw_answer};
 use crate::server::audit::AuditLine;
 use crate::server::operation::OCTET_STREAM;
+use crate::server::response_budget::SMALL_BYTES;
 use crate::server::{ApiError, ApiResult, Closing, Input};
 
 raw_answer! {
@@ -60,8 +61,11 @@ pub(crate) async fn backup(input: &Input) -> ApiResult<Backup> {
         }
 
         match next? {
-            Ok(piece) => {
-                Some((Ok(Frame::data(piece)), Some((source, None, closing, permit, audit))))
+            // Small pieces hold no share of the budget, so a pause gets the full send timeout.
+            Ok(mut rest) => {
+                let piece = rest.split_to(rest.len().min(SMALL_BYTES));
+                let rest = (!rest.is_empty()).then_some(rest);
+                Some((Ok(Frame::data(piece)), Some((source, rest, closing, permit, audit))))
             }
             // Abort the response, so that the client cannot mistake it for a complete backup.
             Err(error) => {

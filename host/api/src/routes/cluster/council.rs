@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
-use quorate_signing::members::{Change, Genesis, Reconfiguration};
+use quorate_signing::members::Genesis;
 use quorate_types::council::{
-    ApplyDecision, CouncilReply, CouncilRequest, CouncilStatus, Decided, Decisions, FEATURE_LEVEL,
-    Proposal, ReconfigureRequest,
+    ApplyDecision, CouncilReply, CouncilRequest, CouncilStatus, Decided, Decisions, Proposal,
+    ReconfigureRequest,
 };
 use quorate_types::kv::Value;
 use quorate_types::limits::{DEADLINE_MS_MAX, FRAME_BYTES_MAX};
-use quorate_types::service::op;
 use quorate_types::{RequestError, cbor};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -94,13 +93,6 @@ pub(crate) async fn reconfigure(
     input: &Input,
     amend: ReconfigureRequest,
 ) -> ApiResult<Json<CouncilStatus>> {
-    let change = cbor::decode_input::<Reconfiguration>(&amend.amendment.0, FRAME_BYTES_MAX);
-    let is_new = change.is_ok_and(|decoded| matches!(decoded.change, Change::Pin(_)));
-    if is_new && input.request(op::node_status()).await?.feature_level < FEATURE_LEVEL {
-        let why = "feature level too low: older members could not follow this decision; upgrade all \
-         nodes, then run: quorate cluster feature-level raise";
-        return Err(RequestError::Conflict(why.to_owned()).into());
-    }
     let identity = input.identity(&input.key_scope(), &amend);
     let request = CouncilRequest::Reconfigure(amend);
     let decide = async { Ok(*decided!(Status, input.api, request, input.deadline())) };

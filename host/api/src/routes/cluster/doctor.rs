@@ -1,8 +1,7 @@
 //! `/v1/cluster/diagnosis`: gathers facts from every node, and derives findings from them.
 //! `/v1/cluster/blobs` reports one part of those facts.
 //!
-//! No request here needs a quorum. Below the feature level that adds [`op::examine`], the
-//! kernel refuses to send it to other nodes, and the checks use the facts of this node alone.
+//! No request here needs a quorum.
 
 mod checks;
 #[cfg(test)]

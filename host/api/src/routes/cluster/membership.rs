@@ -7,7 +7,7 @@ use quorate_types::address::Address;
 use quorate_types::doctor::DrainProgress;
 use quorate_types::http::Cluster;
 use quorate_types::member::{
-    MemberDetails, MemberRequest, NewLeader, NewLevel, NewMember, NewVoters, NodeRequest, NodeRole,
+    MemberDetails, MemberRequest, NewLeader, NewLevel, NewVoters, NodeRequest, NodeRole,
     check_peer_id,
 };
 use quorate_types::problem::ProblemKind;
@@ -77,16 +77,11 @@ pub(crate) async fn add(input: &Input, member: MemberBody) -> ApiResult<NoConten
         )
     })?;
     let MemberBody { id, name, peer, address, role } = member;
-    // An IP address works at every feature level.
-    let request = match address.socket_addr() {
-        _ if role == Some(NodeRole::Worker) => {
-            let worker = Joiner { name, peer, address: address.to_string() };
-            Request::Nodes(NodeRequest::Admit(id, worker))
-        }
-        Some(address) => {
-            Request::Membership(MemberRequest::Add(NewMember { id, name, peer, address }))
-        }
-        None => Request::AdmitMember(id, Joiner { name, peer, address: address.to_string() }),
+    let joiner = Joiner { name, peer, address: address.to_string() };
+    let request = if role == Some(NodeRole::Worker) {
+        Request::Nodes(NodeRequest::Admit(id, joiner))
+    } else {
+        Request::AdmitMember(id, joiner)
     };
     input.write(request, input.deadline_or(CHANGE_MS_DEFAULT)).await.map(|()| NoContent)
 }
@@ -119,7 +114,7 @@ fn still_draining(node: NodeId, progress: DrainProgress) -> RequestError {
     RequestError::Timeout(format!("node {node} is still draining ({left})"))
 }
 
-/// A node that is down has no calls, and one of an earlier release does not report them.
+/// A node that is down has no calls.
 async fn progress_of(
     input: &Input,
     node: NodeId,
@@ -128,7 +123,7 @@ async fn progress_of(
     match input.api.request_raw(op::examine(Some(node)), micros(timeout) / 1000).await {
         Ok(facts) => Ok(facts.drain.unwrap_or_default()),
         Err(error @ (RequestError::Busy { .. } | RequestError::Timeout(_))) => Err(error),
-        Err(_down_or_old) => Ok(DrainProgress::default()),
+        Err(_down) => Ok(DrainProgress::default()),
     }
 }
 

@@ -85,6 +85,7 @@ pub(crate) async fn metrics(input: &Input) -> ApiResult<Metrics> {
         Some("cluster") => page.into_text() + &input.api.node.cluster_metrics(),
         Some(_) | None => {
             input.api.admission.write_metrics(&mut page);
+            input.api.responses.write_metrics(&mut page);
             page.into_text() + &input.api.node.metrics() + &input.api.metrics.text()
         }
     };

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use quorate_types::ErrorCode;
-use quorate_types::feature_level::FEATURE_LEVEL_ROTATION;
 use quorate_types::member::NodeRole;
 use quorate_types::problem::{ASK_A_SERVER, Problem, ProblemKind};
 use quorate_types::rotation::{
@@ -111,7 +110,6 @@ pub(crate) async fn start(input: &Input, body: NewClusterSecret) -> ApiResult<Js
     let run = async {
         let keyring = keyring(input)?;
         let (new, last) = (keyring.id_of(&body.secret)?, current_rotation(input).await?);
-        let level = input.request(op::node_status()).await?.feature_level;
         if last.as_ref().is_some_and(|it| it.new == new) {
             // The server that took the first request may have failed before any other had the secret.
             keyring.add(&body.secret).await?;
@@ -119,10 +117,7 @@ pub(crate) async fn start(input: &Input, body: NewClusterSecret) -> ApiResult<Js
             let detail = format!("a rotation to secret {new} is in the phase `{phase}`");
             return Err(conflict(detail, "finish or abort that rotation first"));
         } else {
-            // Below the level, older nodes cannot report, and the commit says what to do.
-            if level >= FEATURE_LEVEL_ROTATION {
-                check_settled(input).await?;
-            }
+            check_settled(input).await?;
             keyring.add(&body.secret).await?;
         }
         commit(input, RotationStep::Start { old: keyring.in_use().current, new }).await

@@ -8,10 +8,12 @@ use axum::http::StatusCode;
 use axum::http::header::CACHE_CONTROL;
 use axum::response::{IntoResponse, Response};
 use quorate_types::access::{
-    self, AccessChange, InvitationInfo, Role, TokenDetail, hash_backup_secret, hash_call_secret,
-    hash_secret,
+    self, AccessChange, InvitationInfo, METRICS_CALL, Role, TokenDetail, hash_backup_secret,
+    hash_call_secret, hash_metrics_secret, hash_secret,
 };
-use quorate_types::http::{Invitations, Issued, NewInvitation, NewToken, Tokens};
+use quorate_types::http::{
+    Invitations, Issued, NewInvitation, NewToken, Tokens, check_addressable,
+};
 use quorate_types::join::{JoinToken, TokenError};
 use quorate_types::member::{NodeRequest, NodeRole};
 use quorate_types::problem::{Problem, ProblemKind};
@@ -81,6 +83,21 @@ fn check_not_secret(text: &str, what: &str, next: &str) -> Result<(), ApiError> 
 
 /// The role to store. A restricted token uses none, and has the least for clients that expect one.
 fn stored_role(body: &NewToken) -> Result<Role, ApiError> {
+    if body.metrics_only {
+        let has_rights = body.role.is_some() || body.backup_only || !body.call_only.is_empty();
+        if has_rights || !body.namespaces.is_empty() {
+            let detail =
+                "a token for metrics has no other rights, and metrics cover all namespaces";
+            let next = "remove `role`, `backup_only`, `call_only` and `namespaces`";
+            return Err(ApiError::invalid(detail, next));
+        }
+        return Ok(Role::Viewer);
+    }
+
+    if body.call_only.iter().any(|capability| capability == METRICS_CALL) {
+        let detail = format!("`{METRICS_CALL}` is not a capability");
+        return Err(ApiError::invalid(detail, "set `metrics_only` instead"));
+    }
     if !body.call_only.is_empty() {
         if body.role.is_some() || body.backup_only {
             let detail = "a token for calls only has no role, and takes no backups";
@@ -94,7 +111,7 @@ fn stored_role(body: &NewToken) -> Result<Role, ApiError> {
         (None, true) if body.namespaces.is_empty() => Ok(Role::Viewer),
         (None, false) => Err(ApiError::invalid(
             "missing field `role`",
-            "set role to viewer, worker, operator or admin, or set backup_only or call_only",
+            "set role to viewer, worker, operator or admin, or set backup_only, call_only or metrics_only",
         )),
         (_, true) => Err(ApiError::invalid(
             "a token for backups has no role, and a backup holds all namespaces",
@@ -106,20 +123,27 @@ fn stored_role(body: &NewToken) -> Result<Role, ApiError> {
 pub(crate) async fn create(input: &Input, body: NewToken) -> ApiResult<NewSecret<TokenDetail>> {
     input.audit("name", &body.name);
     input.audit("backup_only", body.backup_only);
+    if body.metrics_only {
+        input.audit("metrics_only", true);
+    }
     body.call_only.iter().for_each(|capability| input.audit("call_only", capability));
     body.role.iter().for_each(|role| input.audit("role", role));
     body.namespaces.iter().for_each(|namespace| input.audit("namespace", namespace));
 
     let role = stored_role(&body)?;
+    check_addressable("the token's name", &body.name)?;
     check_not_secret(&body.name, "a token's name", "choose a name; the cluster draws the secret")?;
     let token = format!("{TOKEN_PREFIX}{}", secret(input, &body).await?);
 
-    let NewToken { name, backup_only, call_only, namespaces, ttl_ms, .. } = body;
+    let NewToken { name, backup_only, call_only, metrics_only, namespaces, ttl_ms, .. } = body;
     let call_only: BTreeSet<String> = call_only.into_iter().collect();
     let namespaces = namespaces.into_iter().collect();
     let stored = |hash| access::NewToken { name, role, namespaces, ttl_ms, hash };
     let request = if backup_only {
         op::create_backup_token(stored(hash_backup_secret(token.as_bytes())))
+    } else if metrics_only {
+        let label = BTreeSet::from([METRICS_CALL.to_owned()]);
+        op::create_call_token(stored(hash_metrics_secret(token.as_bytes())), label)
     } else if !call_only.is_empty() {
         op::create_call_token(stored(hash_call_secret(token.as_bytes())), call_only.clone())
     } else {
@@ -129,6 +153,7 @@ pub(crate) async fn create(input: &Input, body: NewToken) -> ApiResult<NewSecret
     let info = input.write(request, input.deadline()).await?;
     let mut info = TokenDetail::new(info, backup_only);
     info.call_only = call_only;
+    info.metrics_only = metrics_only;
     Ok(NewSecret(Issued { token, info }))
 }
 
@@ -138,6 +163,7 @@ pub(crate) async fn list(input: &Input) -> ApiResult<Json<Tokens>> {
         let backup_only = all.backup_tokens.contains(&token.name);
         let mut detail = TokenDetail::new(token, backup_only);
         detail.call_only = all.call_tokens.get(&detail.info.name).cloned().unwrap_or_default();
+        detail.metrics_only = detail.call_only.remove(METRICS_CALL);
         detail
     });
     Ok(Json(Tokens { tokens: tokens.collect() }))
@@ -189,6 +215,13 @@ pub(crate) async fn invite(
             "set the role `worker`",
         ));
     }
+    if body.restriction.is_some() && body.unrestricted {
+        return Err(ApiError::invalid(
+            "`restriction` excludes `unrestricted`",
+            "remove one of them",
+        ));
+    }
+
     let members = input.request(op::member_details()).await?;
     // Only servers admit new nodes.
     let servers = members.into_iter().filter(|it| it.role.is_server()).map(|it| it.member);
@@ -203,10 +236,10 @@ pub(crate) async fn invite(
     input.audit("role", body.role.unwrap_or_default());
     input.audit("uses", invitation.uses);
 
-    let request = match (body.role.unwrap_or_default(), body.restriction) {
-        (_, Some(restriction)) => op::invite_restricted(invitation, restriction),
-        (NodeRole::Server, None) => op::invite_servers(invitation),
-        (NodeRole::Worker, None) => op::invite_workers(invitation),
+    let request = match body.role.unwrap_or_default() {
+        NodeRole::Server => op::invite_servers(invitation),
+        NodeRole::Worker if body.unrestricted => op::invite_workers(invitation),
+        NodeRole::Worker => op::invite_restricted(invitation, body.restriction.unwrap_or_default()),
     };
     let info = input.write(request, input.deadline()).await?;
     let token = JoinToken::new(input.api.options.cluster.clone(), secret, &members).encode();

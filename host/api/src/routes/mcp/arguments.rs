@@ -87,6 +87,16 @@ pub(super) struct OneTask {
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+pub(super) struct CancelTask {
+    /// The task's id, as `submit_task` returned it.
+    pub(super) id: String,
+    /// A limit on the time for compensating, in milliseconds. 0 ends the task at once, and leaves
+    /// the effects of its steps in place.
+    pub(super) grace_ms: Option<u64>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub(super) struct WatchTask {
     /// The task's id, as `submit_task` returned it.
     pub(super) id: String,
@@ -145,8 +155,13 @@ pub(super) struct ReadMore {
 pub(super) const BYTES_MAX: &str = "bytes_max";
 
 pub(super) fn bytes_max(given: Option<Value>) -> ApiResult<usize> {
+    /// Fits a call's whole reply in base64. A tool may have had an effect, so its answer cannot wait
+    /// for memory, and must have a bound.
+    const ANSWER_BYTES_MAX: usize = 2 << 20;
+
     let Some(given) = given.filter(|given| !given.is_null()) else { return Ok(BYTES_DEFAULT) };
     let bytes = given.as_u64().and_then(|bytes| usize::try_from(bytes).ok());
+    let bytes = bytes.map(|bytes| bytes.min(ANSWER_BYTES_MAX));
     bytes.filter(|bytes| *bytes >= BYTES_MIN).ok_or_else(|| {
         let next = format!("set it to a whole number of at least {BYTES_MIN}");
         ApiError::invalid(format!("`{BYTES_MAX}` is invalid: {given}"), next)

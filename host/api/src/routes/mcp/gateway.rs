@@ -1,13 +1,17 @@
 //! In-process requests to `/v1` with the MCP caller's token. Tools reach the cluster in no other
 //! way, so they have exactly the roles, namespaces, limits and errors of the routes.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
+
 use axum::Router;
 use axum::body::Body;
 use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HOST};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, Request};
 use axum::response::Response;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use futures::StreamExt as _;
 use http_body_util::BodyExt as _;
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
@@ -21,13 +25,16 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::routes::table::ROUTES;
-use crate::server::access::Access;
+use crate::server::access::{Access, Narrowing};
 use crate::server::audit::{Origin, Transport};
-use crate::server::params::unknown;
+use crate::server::params::{parsed, unknown};
 use crate::server::{ApiError, ApiResult, route};
 
 const TRACEPARENT: &str = "traceparent";
 const TRACESTATE: &str = "tracestate";
+
+/// The query parameters of the endpoint.
+const PARAMS: [&str; 3] = ["namespace", "role", "confine"];
 
 /// A path and its query.
 #[derive(Clone)]
@@ -77,10 +84,28 @@ fn encode(text: &str) -> String {
     form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>().replace('+', "%20")
 }
 
+fn params_of(parts: &Parts) -> ApiResult<BTreeMap<String, String>> {
+    let mut params = BTreeMap::new();
+    let query = parts.uri.query().unwrap_or_default();
+    for (name, value) in form_urlencoded::parse(query.as_bytes()) {
+        if !PARAMS.contains(&name.as_ref()) {
+            let detail = format!("unknown query parameter `{name}`");
+            return Err(ApiError::invalid(detail, unknown(&name, &PARAMS)));
+        }
+        if params.insert(name.to_string(), value.into_owned()).is_some() {
+            let detail = format!("duplicate query parameter `{name}`");
+            return Err(ApiError::invalid(detail, "pass it once"));
+        }
+    }
+    Ok(params)
+}
+
 pub(super) struct Gateway {
     rest: Router,
     headers: HeaderMap,
+    /// The caller, after `narrowing`.
     access: Access,
+    narrowing: Narrowing,
     origin: Origin,
     /// The trace context of the HTTP request.
     transport_parent: Option<TraceParent>,
@@ -92,20 +117,24 @@ impl Gateway {
     pub(super) fn new(rest: Router, parts: &Parts) -> ApiResult<Self> {
         let access = parts.extensions.get::<Access>().cloned().unwrap_or_default();
         access.check_role(Role::Viewer, "MCP")?;
-        let mut named_namespace = None;
-        let query = parts.uri.query().unwrap_or_default();
-        for (name, value) in form_urlencoded::parse(query.as_bytes()) {
-            if name != "namespace" {
-                let detail = format!("unknown query parameter `{name}`");
-                return Err(ApiError::invalid(detail, unknown(&name, &["namespace"])));
-            }
-            check_namespace(&value)?;
-            access.check_namespace(&value)?;
-            if named_namespace.replace(value.into_owned()).is_some() {
-                let detail = "duplicate query parameter `namespace`";
-                return Err(ApiError::invalid(detail, "pass it once"));
-            }
+
+        let mut params = params_of(parts)?;
+        let named_namespace = params.remove("namespace");
+        if let Some(namespace) = &named_namespace {
+            check_namespace(namespace)?;
+            access.check_namespace(namespace)?;
         }
+
+        let role = params.get("role").map(|text| text.parse::<Role>()).transpose();
+        let role = role.map_err(RequestError::Invalid)?;
+        let confine = params.get("confine").map(|text| parsed::<bool>("`confine`", text));
+        let is_confined = confine.transpose()?.unwrap_or(false);
+        // Unless the endpoint names a namespace, a limited token keeps all of its own.
+        let implied = (!access.is_limited()).then(|| NAMESPACE_DEFAULT.to_owned());
+        let namespace = named_namespace.clone().or(implied).filter(|_name| is_confined);
+        let narrowing = Narrowing { role, namespace };
+        let access = narrowing.apply(access);
+
         let mut headers = HeaderMap::new();
         // The MCP request's own host has passed the allow-list.
         headers.insert(HOST, HeaderValue::from_static("127.0.0.1"));
@@ -120,7 +149,7 @@ impl Gateway {
         let transport_parent =
             super::header(&parts.headers, TRACEPARENT).and_then(TraceParent::parse);
         let origin = Origin::new(Transport::Mcp, &parts.extensions);
-        Ok(Self { rest, headers, access, origin, transport_parent, named_namespace })
+        Ok(Self { rest, headers, access, narrowing, origin, transport_parent, named_namespace })
     }
 
     /// Prefers a valid trace context in a message's `_meta` to that of the HTTP request. If both
@@ -184,14 +213,37 @@ impl Gateway {
         read_bytes(self.send(Method::GET, target, None).await?).await
     }
 
+    /// Returns a blob's length, and those of its bytes that are in `range`. Holds no others.
+    pub(super) async fn get_blob_range(
+        &self,
+        digest: &str,
+        range: Range<usize>,
+    ) -> ApiResult<(usize, Bytes)> {
+        let target = Target::named("/v1/blobs", "id", digest, "")?;
+        let mut parts = self.send(Method::GET, target, None).await?.into_body().into_data_stream();
+
+        let mut length = 0;
+        let mut wanted = BytesMut::new();
+        while let Some(part) = parts.next().await {
+            let part = part.map_err(|error| RequestError::Unavailable(error.to_string()))?;
+            let within = |offset: usize| offset.saturating_sub(length).min(part.len());
+            wanted.extend_from_slice(&part[within(range.start)..within(range.end)]);
+            length += part.len();
+        }
+        Ok((length, wanted.freeze()))
+    }
+
     fn request(
         &self,
         method: Method,
         target: &Target,
         content: Option<(String, Bytes)>,
     ) -> ApiResult<Request<Body>> {
-        let mut request =
-            Request::builder().method(method).uri(target.0.as_str()).extension(self.origin);
+        let mut request = Request::builder()
+            .method(method)
+            .uri(target.0.as_str())
+            .extension(self.origin)
+            .extension(self.narrowing.clone());
         for (name, value) in &self.headers {
             request = request.header(name, value);
         }

@@ -12,8 +12,8 @@ use quorate_types::limits::{CALL_BYTES_MAX, INLINE_BYTES_MAX};
 use serde_json::{Value, json};
 
 use super::arguments::{
-    BYTES_MAX, Call, FindAgents, ListTasks, OneTask, Source, SubmitTask, WatchTask, content,
-    timeout_ms,
+    BYTES_MAX, Call, CancelTask, FindAgents, ListTasks, OneTask, Source, SubmitTask, WatchTask,
+    content, timeout_ms,
 };
 use super::gateway::{Gateway, Target, read_bytes};
 use super::truncate::{self, NOTE_BYTES, fit, size};
@@ -296,9 +296,9 @@ pub(super) async fn why(
 
 pub(super) async fn cancel_task(
     gateway: &Gateway,
-    task: OneTask,
+    CancelTask { id, grace_ms }: CancelTask,
     bytes_max: usize,
 ) -> ApiResult<Outcome> {
-    gateway.send(Method::POST, of_task(&task.id, "/cancel")?, None).await?;
-    get_task(gateway, task, bytes_max).await
+    gateway.send(Method::POST, of_task(&id, "/cancel")?.with("grace_ms", grace_ms), None).await?;
+    get_task(gateway, OneTask { id }, bytes_max).await
 }

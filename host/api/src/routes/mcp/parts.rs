@@ -39,18 +39,22 @@ pub(super) async fn read_more(
     };
     let next = "pass the `read_more` of the previous answer unchanged";
     let absent = || ApiError::invalid(format!("`path` names no field: `{path}`"), next);
-    let whole = match truncate::content(&path, record.pointer(&path).ok_or_else(absent)?) {
-        Payload::Inline(bytes) => bytes,
-        Payload::Blob { digest, .. } => gateway.get_blob(&digest.to_string()).await?,
+    let field = record.pointer(&path).ok_or_else(absent)?;
+    let (length, rest) = match truncate::content(&path, field) {
+        Payload::Inline(whole) => (whole.len(), whole.slice(offset.min(whole.len())..)),
+        Payload::Blob { digest, .. } => {
+            // This is more than fits, so `prefix` sees whether it would cut a character.
+            let range = offset..offset.saturating_add(bytes_max + NOTE_BYTES);
+            gateway.get_blob_range(&digest.to_string(), range).await?
+        }
     };
-    let length = whole.len();
     if offset > length {
         return Err(ApiError::invalid(format!("`offset` exceeds the size, {length}"), next));
     }
     let more = |offset| truncate::read_more(source, &id, &path, offset);
     let mut answer = json!({ "offset": offset, "size": length });
     let budget = bytes_max.saturating_sub(size(&more(length)) + NOTE_BYTES).max(NOTE_BYTES);
-    let part = truncate::prefix(&whole.slice(offset..), budget);
+    let part = truncate::prefix(&rest, budget);
     if offset + part.len() < length {
         answer["read_more"] = more(offset + part.len());
     }

@@ -120,7 +120,7 @@ pub(super) struct RemoveSession {
     session: String,
     /// The session's namespace.
     namespace: Option<String>,
-    /// Whether to cancel unfinished turns. Otherwise they make the removal fail.
+    /// Whether to cancel unfinished turns and their children. Otherwise they make the removal fail.
     force: Option<bool>,
 }
 
@@ -223,7 +223,8 @@ pub(super) async fn get_session_state(
     let mut cursor = page.cursor.map(Value::String);
     let mut entries: Vec<Value> = Vec::new();
     let mut used = 0;
-    for (key, value) in page.values {
+    // The client libraries keep the types of each value under a key of their own.
+    for (key, value) in page.values.into_iter().filter(|(key, _)| !key.starts_with("$types/")) {
         // The last key is also the cursor.
         let budget = bytes_max.saturating_sub(NOTE_BYTES + size(&key));
         let mut entry = json!({ "key": key, "value": value });

@@ -9,7 +9,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
 use super::arguments::{
-    self, BYTES_MAX, Call, FindAgents, ListTasks, OneTask, ReadMore, SubmitTask, WatchTask, schema,
+    self, BYTES_MAX, Call, CancelTask, FindAgents, ListTasks, OneTask, ReadMore, SubmitTask,
+    WatchTask, schema,
 };
 use super::events::{self, SessionEvents, TaskEvents};
 use super::gateway::{Gateway, Target};
@@ -72,14 +73,16 @@ static TOOLS: [Tool; 19] = [
         "Get a task's state, with its progress, result or error."),
     tool!(operations::watch_task(WatchTask), (Get, "/v1/tasks/{id}/watch"),
         "Wait until a task is completed, dead-letter or cancelled, and return it with its result. \
-         At the timeout, return the current state; the task continues and can be watched again."),
+         At the timeout, return the current state; the task continues and can be watched again. \
+         A workflow that keeps failing does not end: see `run.failing` and `run.paused`."),
     tool!(operations::list_tasks(ListTasks), (Get, "/v1/tasks"),
         "List tasks, newest first, with their counts by state."),
     tool!(operations::why(OneTask), (Get, "/v1/tasks/{id}/why"),
         "Explain a task: why it still waits, which agent each attempt was routed to by which \
          policy, and what followed each failure."),
-    tool!(operations::cancel_task(OneTask), (Post, "/v1/tasks/{id}/cancel"),
-        "Cancel a task that has not finished."),
+    tool!(operations::cancel_task(CancelTask), (Post, "/v1/tasks/{id}/cancel"),
+        "Cancel a task that has not finished. A workflow first compensates for its steps, so it may \
+         be returned unfinished; `watch_task` waits for its end."),
     tool!(workflows::signal_task(SignalTask), (Put, "/v1/tasks/{id}/signals/{name}"),
         "Send a named value, such as an approval, to a task that waits for it or will."),
     tool!(workflows::task_tree(OneTask), (Get, "/v1/tasks/{id}/tree"),
@@ -102,7 +105,7 @@ static TOOLS: [Tool; 19] = [
         "Read the events that a session's turns have emitted, and the `end` of each turn. \
          A `drop` withdraws earlier events, whose offsets are in its ranges."),
     tool!(sessions::remove_session(RemoveSession), (Delete, "/v1/sessions/{capability}/{name}"),
-        "Delete a session with its state and events."),
+        "Delete a session with its state, its events, its turns and their children."),
     tool!(parts::read_more(ReadMore), (Get, "/v1/tasks/{id}"),
         "Continue a field that another answer lists under `truncated`: pass its `read_more` as the \
          arguments. Returns the next part, with a new `read_more` unless the part is the last."),

@@ -3,14 +3,15 @@
 use axum::http::header::CONTENT_TYPE;
 use quorate_types::ErrorCode;
 use quorate_types::agent_log::{AgentLogs, POLICY_LOG_NAMESPACE};
+use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
 use quorate_types::http::{
     CanaryReport, DEADLINE_MS_MAX, DetailedDecisions, Policies, VersionStatsView,
 };
 use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::plugin::{AGENT_SLOT_PREFIX, Release};
-use quorate_types::policy_rules::PolicyRules;
+use quorate_types::policy_rules::{PolicyRules, RequestedRules};
 use quorate_types::policy_slot::{
-    AppliedPolicy, PolicyKind, PolicySlotName, SlotPolicies, SlotRequest, is_scoped,
+    AppliedPolicy, OnError, PolicyKind, PolicySlotName, SlotPolicies, SlotRequest, is_scoped,
 };
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::replay::FailureDecision;
@@ -105,18 +106,42 @@ pub(crate) struct ApplyRequest {
     /// The policy's configuration: a string of JSON in the policy's own schema, or empty for none.
     #[serde(skip_serializing_if = "String::is_empty")]
     config: String,
-    /// A balancer's rules. With `on_error` set to `reject`, `plan.limits.traps` has no default.
-    #[serde(skip_serializing_if = "PolicyRules::is_default")]
-    rules: PolicyRules,
+    /// A balancer's rules. If the balancer rejects on error, `plan.limits.traps` has no default.
+    #[serde(skip_serializing_if = "RequestedRules::is_empty")]
+    rules: RequestedRules,
 }
 
-impl ApplyRequest {
-    /// Makes the trap limit follow the rules, unless `sent` has one at the JSON pointer.
-    fn default_trap_limit(&mut self, sent: &[u8], pointer: &str) {
-        let sent = serde_json::from_slice::<serde_json::Value>(sent).unwrap_or_default();
-        if !self.rules.is_default() && sent.pointer(pointer).is_none() {
-            self.plan.limits.traps = self.rules.default_limits().traps;
+/// Whether the JSON text has a value at the pointer.
+fn has_field(sent: &[u8], pointer: &str) -> bool {
+    serde_json::from_slice::<serde_json::Value>(sent).is_ok_and(|it| it.pointer(pointer).is_some())
+}
+
+/// The error mode of a version whose request names none.
+async fn unnamed_mode(input: &Input, policy: &AppliedPolicy) -> Result<OnError, ApiError> {
+    if PolicyKind::of_slot(&input.segment) != Some(PolicyKind::Balancer) {
+        return Ok(OnError::Fallback);
+    }
+
+    let slot = input.request(op::slot_policies(input.segment.clone(), Consistency::Linearizable));
+    let SlotPolicies { active, candidate, .. } = slot.await?;
+    for earlier in candidate.into_iter().chain(active) {
+        let is_same_code = earlier.digest == policy.digest;
+        let stays = if earlier.rules.on_error == OnError::Reject {
+            is_same_code || earlier.name == policy.name
+        } else {
+            // New code may exclude agents. And before the raise, nobody may have chosen this mode.
+            is_same_code && input.api.node.feature_level() >= FEATURE_LEVEL_SAFE_RUNS
+        };
+        if stays {
+            return Ok(earlier.rules.on_error);
         }
+    }
+
+    match blobs::with_deadline(input, input.api.node.get_blob(policy.digest)).await {
+        Ok(component) => Ok((input.api.options.default_on_error)(&component)),
+        // The leader refuses a component that it cannot find either, and says what to do.
+        Err(error) if error.problem().kind == ProblemKind::NotFound => Ok(OnError::Reject),
+        Err(error) => Err(error),
     }
 }
 
@@ -124,7 +149,7 @@ async fn read_request(input: &Input) -> Result<ApplyRequest, ApiError> {
     let bytes = input.json_bytes().await?;
     let mut request: ApplyRequest =
         body::json_reporting("JSON body", &bytes, &mut |path| input.warn_of_field(&path))?;
-    request.default_trap_limit(&bytes, "/plan/limits/traps");
+    request.rules.names_trap_limit = has_field(&bytes, "/plan/limits/traps");
     Ok(request)
 }
 
@@ -140,7 +165,7 @@ pub(crate) async fn apply(input: &Input) -> ApiResult<Json<PolicyView>> {
         (true, None) => resolve(input, read_request(input).await?).await?,
         (false, _) => upload(input).await?,
     };
-    let ((name, digest), ApplyRequest { force, allow_slow, plan, config, rules, .. }) = chosen;
+    let ((name, digest), ApplyRequest { force, allow_slow, mut plan, config, rules, .. }) = chosen;
     input.audit("name", &name);
     input.audit("digest", digest.short());
 
@@ -150,7 +175,15 @@ pub(crate) async fn apply(input: &Input) -> ApiResult<Json<PolicyView>> {
     }
 
     let mut policy = AppliedPolicy::new(name, digest, config);
-    policy.rules = rules;
+    let on_error = match rules.on_error {
+        Some(named) => named,
+        None => unnamed_mode(input, &policy).await?,
+    };
+    policy.rules = PolicyRules::new(on_error, rules.refused_ppm);
+    if !rules.names_trap_limit {
+        plan.limits.traps = policy.rules.default_limits().traps;
+    }
+
     let request = op::apply_policy(input.segment.clone(), policy, force, allow_slow, plan);
     let policy = input.write(request, input.deadline_or(APPLY_MS_DEFAULT)).await?;
     Ok(Json(policy))
@@ -259,7 +292,10 @@ async fn resolve(input: &Input, body: ApplyRequest) -> Result<Resolved, ApiError
             let stored = blobs::store(input, component.clone()).await?;
             Ok(((name.unwrap_or(builtin), stored.sha256), body))
         }
-        (None, Some(digest), Some(name)) => Ok(((name, digest), body)),
+        (None, Some(digest), Some(name)) => {
+            blobs::check_readable(input, digest).await?;
+            Ok(((name, digest), body))
+        }
         (Some(_), Some(_), _) | (None, Some(_), None) | (None, None, _) => Err(ApiError::invalid(
             "the request must identify exactly one policy",
             "send {\"builtin\": NAME}, or {\"digest\": SHA256, \"name\": NAME}, \
@@ -292,7 +328,8 @@ async fn upload(input: &Input) -> Result<Resolved, ApiError> {
         rules: rules.transpose()?.unwrap_or_default(),
         ..ApplyRequest::default()
     };
-    options.default_trap_limit(params.text("plan").unwrap_or_default().as_bytes(), "/limits/traps");
+    let sent_plan = params.text("plan").unwrap_or_default();
+    options.rules.names_trap_limit = has_field(sent_plan.as_bytes(), "/limits/traps");
 
     let is_agent = input.segment.starts_with(AGENT_SLOT_PREFIX);
     let limit = if is_agent { BLOB_BYTES_MAX } else { input.api.options.component_bytes_max };

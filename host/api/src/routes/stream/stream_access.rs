@@ -39,6 +39,7 @@ pub(super) fn check(access: &Access, frame: &mut ClientFrame) -> Result<(), Requ
         ClientFrame::Bind { namespace, .. } => access.check_namespace(namespace),
         ClientFrame::Watch { watch, .. } => access.check_namespace(&watch.namespace),
         ClientFrame::Call { spec, .. } => access.check_namespace(&spec.namespace),
+        ClientFrame::Broadcast { envelope, .. } => access.check_namespace(&envelope.namespace),
         ClientFrame::KeepAlive { .. }
         | ClientFrame::Exchange { .. }
         | ClientFrame::Proxy { .. }
@@ -60,6 +61,7 @@ pub(super) fn rejection(
         ClientFrame::Submit { header: (id, _), .. } => ServerFrame::Submitted(id, Err(error)),
         ClientFrame::Watch { id, .. } => ServerFrame::Changed(id, Err(error)),
         ClientFrame::Call { id, .. } => ServerFrame::Called(id, Err(error)),
+        ClientFrame::Broadcast { header: (id, _), .. } => ServerFrame::Broadcast(id, Err(error)),
         ClientFrame::Exchange { header: (id, _), .. } => ServerFrame::Exchanged(id, Err(error)),
         ClientFrame::Proxy { header: (id, _), .. } => ServerFrame::Proxy(id, Err(error)),
         ClientFrame::Bind { .. }

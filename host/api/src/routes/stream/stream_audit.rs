@@ -24,13 +24,13 @@ pub(super) fn line(connection: &Connection, frame: &ClientFrame) -> Option<Audit
 
     let operation = row.frame.to_owned();
     let line = AuditLine::new(
-        &connection.api,
+        &connection.peer.api,
         row.audited,
-        connection.origin,
-        connection.trace,
+        connection.peer.origin,
+        connection.peer.trace,
         operation,
     );
-    line.set_caller(&connection.access);
+    line.set_caller(&connection.peer.access);
     if let Some(request) = keys {
         line.set_namespace(&request.namespace);
         line.note_deletions(&request.operations);

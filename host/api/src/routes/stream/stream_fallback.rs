@@ -3,7 +3,7 @@
 //! Each request is a stream of its own that carries one client frame, so a proxy may send each to
 //! another node. The response holds heartbeats and then the frame's answer. The response to a watch
 //! or a bind lasts until the client closes it, which stops the watch or revokes the lease. An empty
-//! body is a probe, and gets one heartbeat.
+//! body is a probe, and gets one heartbeat. A worker's request carries a batch of its frames instead.
 
 use std::sync::Arc;
 
@@ -15,9 +15,9 @@ use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::stream_protocol::{ClientFrame, HEARTBEAT, read_frame, take_frame};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
-use crate::routes::stream;
+use super::stream_socket::{Peer, run};
+use super::{Connection, worker};
 use crate::server::answer::raw_answer;
-use crate::server::audit::{Origin, Transport};
 use crate::server::connection::{Slot, over_budget};
 use crate::server::operation::OCTET_STREAM;
 use crate::server::{ApiError, ApiResult, Input};
@@ -34,6 +34,11 @@ pub(crate) async fn frame(input: &Input) -> ApiResult<Frames> {
     let respond = |body: Body| Frames(([(CONTENT_TYPE, OCTET_STREAM)], body).into_response());
     let limit = u64::try_from(HEARTBEAT.len() + FRAME_BYTES_MAX).unwrap_or(u64::MAX);
     let request = input.bytes("the frame", limit).await?;
+    input.access.check_valid(&input.api)?;
+
+    if worker::is_requested(input)? {
+        return Ok(respond(worker::answer_post(Peer::of(input), &request).await?));
+    }
     if request.is_empty() {
         return Ok(respond(Body::from(HEARTBEAT)));
     }
@@ -42,13 +47,12 @@ pub(crate) async fn frame(input: &Input) -> ApiResult<Frames> {
     if is_endless && slot.is_some_and(|slot| !slot.start_stream()) {
         return Err(over_budget());
     }
-    let (api, access, trace) = (Arc::clone(&input.api), input.access.clone(), input.trace);
-    let origin = Origin::new(Transport::Stream, &input.parts.extensions);
-    let permit = api.native_stream_permit()?;
+    let connection = Connection::new(Peer::of(input));
+    let permit = input.api.native_stream_permit()?;
     let (mut pipe, connection_end) = tokio::io::duplex(PIPE_BYTES);
     // Spawned, because the stream revokes its lease after the response is dropped.
     tokio::spawn(async move {
-        stream::run(api, access, origin, trace, connection_end).await;
+        run(connection, connection_end).await;
         drop(permit);
     });
     // If the stream has ended, so does the response, without an answer.
@@ -74,6 +78,7 @@ fn is_endless(request: &[u8]) -> Result<bool, ApiError> {
             | ClientFrame::KeepAlive { .. }
             | ClientFrame::Submit { .. }
             | ClientFrame::Call { .. }
+            | ClientFrame::Broadcast { .. }
             | ClientFrame::Exchange { .. }
             | ClientFrame::Proxy { .. },
         ) => Ok(false),

@@ -9,7 +9,7 @@ use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::passthrough::ResponseHead;
 use quorate_types::service::NodePhase;
 use quorate_types::stream_protocol::{ProxyAnswer, ProxyRequest};
-use quorate_types::worker::{PolledWork, WorkerRequest};
+use quorate_types::worker::{Work, WorkerRequest};
 use quorate_types::{AgentId, Request, RequestError};
 
 use crate::routes::agents::exchange;
@@ -86,7 +86,7 @@ async fn poll(
     }
 
     let outcome = exchange::run(api, access, agent, exchange, deadline_ms).await?;
-    let PolledWork { calls, cancelled, heads, .. } = outcome.work;
+    let Work { calls, cancelled, heads, .. } = outcome.work;
 
     let mut heads = BTreeMap::from_iter(heads);
     let calls = calls.into_iter().map(|call| (heads.remove(&call.id), call)).collect();

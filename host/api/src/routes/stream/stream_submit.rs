@@ -1,17 +1,20 @@
 //! Submissions on the native stream, which mean the same as those of `POST /v1/tasks`.
 
+use quorate_types::http::check_task_addressable;
 use quorate_types::problem::ProblemKind;
 use quorate_types::service::op;
 use quorate_types::view::Submitted;
 use quorate_types::{Payload, RequestError, Retry, Submission, TaskSpec, TraceId};
 
-use crate::routes::blobs::check_payload_within;
+use crate::routes::blobs::{check_payload_within, screen};
 use crate::server::Api;
+use crate::server::access::Access;
 use crate::server::admission::NewWork;
 
 /// Submits the tasks of a frame of `bytes`, and returns their results in order.
 pub(super) async fn submit(
     api: &Api,
+    access: &Access,
     session_trace: TraceId,
     specs: Vec<TaskSpec>,
     bytes: usize,
@@ -20,7 +23,10 @@ pub(super) async fn submit(
     let mut valid = Vec::with_capacity(specs.len());
     let mut refusals = Vec::with_capacity(specs.len());
     for spec in specs {
-        let refusal = check_blob(api, &spec.input, timeout_ms).await.err();
+        let refusal = match check_task_addressable(&spec) {
+            Ok(()) => check_blob(api, access, &spec.input, timeout_ms).await.err(),
+            Err(error) => Some(error),
+        };
         if refusal.is_none() {
             valid.push(submission(api, session_trace, spec));
         }
@@ -47,13 +53,20 @@ fn submission(api: &Api, session_trace: TraceId, mut spec: TaskSpec) -> Submissi
 
     // A frame always carries every field, so only a changed limit shows that one was chosen.
     let counts_lost = spec.retry.attempts_max != Retry::default().attempts_max;
-    Submission { spec: spec.into(), nonce: api.ids.nonce(), counts_lost, delay_ms: 0 }
+    Submission { spec, nonce: api.ids.nonce(), counts_lost, delay_ms: 0 }
 }
 
-/// Checks that an input's blob exists. The ledger checks an inline input.
-async fn check_blob(api: &Api, input: &Payload, timeout_ms: u64) -> Result<(), RequestError> {
-    let Payload::Blob { digest, .. } = input else { return Ok(()) };
-    let Err(error) = check_payload_within(api, timeout_ms, "the input", input).await else {
+/// Checks that an input's blob exists, and screens the input. The ledger checks an inline one's size.
+async fn check_blob(
+    api: &Api,
+    access: &Access,
+    input: &Payload,
+    timeout_ms: u64,
+) -> Result<(), RequestError> {
+    let Payload::Blob { digest, .. } = input else {
+        return screen(api, access, || vec![input.clone()], timeout_ms).await;
+    };
+    let Err(error) = check_payload_within(api, access, timeout_ms, "the input", input).await else {
         return Ok(());
     };
 

@@ -1,66 +1,55 @@
-//! Calls, exchanges and a proxy's requests on the native stream.
+//! Calls, broadcasts, exchanges and a proxy's requests on the native stream.
 //!
 //! All can wait for long, and a call may wait for a reply that comes later on the same stream. So
 //! they have a limit of their own, beyond which they are refused instead of blocking the reader.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::{FutureExt as _, poll};
 use parking_lot::Mutex;
+use quorate_types::cbor;
 use quorate_types::error::check_size;
 use quorate_types::http::Exchange;
 use quorate_types::kv::key::check_namespace;
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::routing::CallHints;
+use quorate_types::service::{Consistency, op};
 use quorate_types::stream_protocol::{
     CallOutput, ProxyAnswer, ProxyRequest, ServerFrame, WORK_PERMITS_MAX,
 };
+use quorate_types::swarm::{BroadcastReport, Envelope, Recipients, SwarmReply};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{AgentId, RequestError};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 
 use super::stream_proxy::{ProxyRequests, can_answer_lazily};
+use super::stream_socket::Peer;
 use crate::routes::agents::calls::joined;
 use crate::routes::stream::bounded;
-use crate::server::access::Access;
-use crate::server::outbox::{Outbox, Urgency, put};
+use crate::server::Api;
+use crate::server::outbox::{Urgency, put};
 use crate::server::state::GRACE;
-use crate::server::{Api, Shared};
-
-/// The interval at which a stream is checked for requests while it ends.
-const SHUTDOWN_INTERVAL: Duration = Duration::from_millis(10);
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The calls and exchanges in flight on one stream.
 pub(super) struct InFlight {
-    api: Shared,
-    access: Access,
-    outbox: Arc<Outbox>,
+    peer: Arc<Peer>,
     permits: Arc<Semaphore>,
     proxy: ProxyRequests,
-    /// A withheld reply leaves a gap, so a token that becomes valid again must not revive the stream.
-    has_token_ended: AtomicBool,
     /// Dropping a request's sender cancels it.
     cancels: Mutex<BTreeMap<u64, oneshot::Sender<()>>>,
 }
 
 impl InFlight {
-    pub(super) fn new(api: Shared, access: Access, outbox: Arc<Outbox>) -> Self {
+    pub(super) fn new(peer: Arc<Peer>) -> Self {
         let permits = Arc::new(Semaphore::new(WORK_PERMITS_MAX));
-        let proxy = ProxyRequests::new(Arc::clone(&api), access.clone());
-        let has_token_ended = AtomicBool::new(false);
-        Self { api, access, outbox, permits, proxy, has_token_ended, cancels: Mutex::default() }
-    }
-
-    pub(super) fn has_valid_token(&self) -> bool {
-        if self.access.check_valid(&self.api).is_err() {
-            self.has_token_ended.store(true, Ordering::Relaxed);
-        }
-        !self.has_token_ended.load(Ordering::Relaxed)
+        let proxy = ProxyRequests::new(Arc::clone(&peer.api), peer.access.clone());
+        Self { peer, permits, proxy, cancels: Mutex::default() }
     }
 
     pub(super) async fn call(
@@ -70,11 +59,24 @@ impl InFlight {
         spec: CallSpec,
         key: Option<String>,
     ) {
-        let (api, deadline_ms) = (Arc::clone(&self.api), bounded(spec.deadline_ms));
+        let (api, deadline_ms) = (Arc::clone(&self.peer.api), bounded(spec.deadline_ms));
         let mut spec = CallSpec { deadline_ms, key, broadcast: None, http: None, ..spec };
-        spec.set_caller(self.access.actor());
+        spec.set_caller(self.peer.access.actor());
         let answer = async move { call(&api, spec).await };
         self.spawn(tasks, request, answer, ServerFrame::Called, Urgency::Now).await;
+    }
+
+    pub(super) async fn broadcast(
+        self: &Arc<Self>,
+        tasks: &mut JoinSet<()>,
+        ((id, deadline_ms), weight): ((u64, u64), u32),
+        envelope: Envelope,
+        consistency: Consistency,
+    ) {
+        let api = Arc::clone(&self.peer.api);
+        let answer =
+            async move { broadcast(&api, envelope, consistency, bounded(deadline_ms)).await };
+        self.spawn(tasks, (id, weight), answer, ServerFrame::Broadcast, Urgency::Now).await;
     }
 
     pub(super) async fn exchange(
@@ -87,8 +89,8 @@ impl InFlight {
         let (this, deadline_ms) = (Arc::clone(self), bounded(timeout_ms));
         let answer = async move {
             crate::routes::agents::exchange::run(
-                &this.api,
-                &this.access,
+                &this.peer.api,
+                &this.peer.access,
                 agent,
                 exchange,
                 deadline_ms,
@@ -115,28 +117,6 @@ impl InFlight {
         self.permits.available_permits() < WORK_PERMITS_MAX
     }
 
-    /// Completes when no request is in flight, and all replies are written.
-    pub(super) async fn answered(&self) {
-        while self.has_requests() || !self.outbox.is_flushed() {
-            tokio::time::sleep(SHUTDOWN_INTERVAL).await;
-        }
-    }
-
-    /// Completes when the server shuts down, once the calls in flight have been answered.
-    pub(super) async fn shut_down(&self) {
-        self.api.closing().wait().await;
-
-        let cut = async {
-            self.api.options.drained().await;
-            // The drain ends with the last call, whose answer has yet to be written.
-            tokio::time::sleep(FLUSH_TIMEOUT).await;
-        };
-        tokio::select! {
-            () = self.answered() => {}
-            () = cut => {}
-        }
-    }
-
     pub(super) fn cancel(&self, id: u64) {
         self.cancels.lock().remove(&id);
     }
@@ -153,9 +133,18 @@ impl InFlight {
         let Ok(permit) = Arc::clone(&self.permits).try_acquire_many_owned(weight) else {
             let what = "the table of this stream's calls and exchanges".to_owned();
             let busy = frame(id, Err(RequestError::Busy { what, retry_after_ms: 50 }));
-            return self.outbox.put(|out| put(out, &busy)).await;
+            return self.peer.outbox.put(|out| put(out, &busy)).await;
         };
-        let (this, (cancel, cancelled)) = (Arc::clone(self), oneshot::channel());
+
+        // The first poll gives the node the request, so a stream's broadcasts keep their order.
+        let mut answer = Box::pin(answer);
+        let answer = match poll!(&mut answer) {
+            Poll::Ready(result) => ready(result).left_future(),
+            Poll::Pending => answer.right_future(),
+        };
+
+        let this = Arc::clone(self);
+        let (cancel, cancelled) = oneshot::channel();
         // A number that is used again replaces its earlier request.
         self.cancels.lock().insert(id, cancel);
         tasks.spawn(async move {
@@ -165,13 +154,22 @@ impl InFlight {
                 answer = answer => frame(id, answer),
             };
             this.cancel(id);
+            let _share = own_bytes(&answer).map(|bytes| this.peer.outbox.account().take(bytes));
             // A poll has checked the token when it took its work, which cannot be taken back now.
-            if has_work(&answer) || this.has_valid_token() {
-                this.outbox.put_with(urgency, |out| put(out, &answer)).await;
+            if has_work(&answer) || this.peer.has_valid_token() {
+                this.peer.outbox.put_with(urgency, |out| put(out, &answer)).await;
             }
             drop(permit);
         });
     }
+}
+
+/// The size of an answer that is a copy of its own. Other answers refer to the node's state.
+fn own_bytes(answer: &ServerFrame) -> Option<usize> {
+    if let ServerFrame::Broadcast(_id, Ok(report)) = answer {
+        return report.replies.as_ref().map(cbor::length);
+    }
+    if let ServerFrame::Called(_id, Ok(reply)) = answer { Some(reply.body.len()) } else { None }
 }
 
 fn has_work(answer: &ServerFrame) -> bool {
@@ -181,13 +179,37 @@ fn has_work(answer: &ServerFrame) -> bool {
     matches!(answer, ServerFrame::Proxy(_id, Ok(ProxyAnswer::Calls { calls, .. })) if !calls.is_empty())
 }
 
-/// Routes a call, and returns its whole reply.
-async fn call(api: &Api, spec: CallSpec) -> Result<CallOutput, RequestError> {
-    // A stream that kept taking calls would never become idle, and its end would cut them.
+/// A stream that kept taking calls would never become idle, and its end would cut them.
+fn check_open(api: &Api) -> Result<(), RequestError> {
     if api.is_closing() {
         let what = "this node, which is stopping,".to_owned();
         return Err(RequestError::Busy { what, retry_after_ms: 100 });
     }
+    Ok(())
+}
+
+async fn broadcast(
+    api: &Api,
+    envelope: Envelope,
+    consistency: Consistency,
+    deadline_ms: u64,
+) -> Result<BroadcastReport, RequestError> {
+    check_open(api)?;
+    check_namespace(&envelope.namespace)?;
+    if !matches!(envelope.to, Recipients::Swarm(..)) {
+        return Err(RequestError::Invalid("a broadcast must go to a swarm".to_owned()));
+    }
+
+    let request = op::send(Envelope { parent: None, ..envelope }, consistency);
+    let SwarmReply::Broadcast(report) = api.request_raw(request, deadline_ms).await? else {
+        return Err(op::unexpected_reply());
+    };
+    Ok(*report)
+}
+
+/// Routes a call, and returns its whole reply.
+async fn call(api: &Api, spec: CallSpec) -> Result<CallOutput, RequestError> {
+    check_open(api)?;
 
     check_namespace(&spec.namespace)?;
     check_size("the body of a call", spec.body.len(), CALL_BYTES_MAX)?;

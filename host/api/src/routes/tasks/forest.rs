@@ -31,6 +31,13 @@ pub(super) struct Forest {
 }
 
 impl Forest {
+    /// Reads the trees of these tasks, which are in one shard of the request's namespace.
+    pub(super) async fn read(input: &Input, roots: &BTreeSet<TaskId>) -> ApiResult<Self> {
+        let mut forest = Self { selected: roots.clone(), unread: roots.clone(), ..Self::default() };
+        forest.find_descendants(input, &input.namespace()).await?;
+        Ok(forest)
+    }
+
     pub(super) fn select(&mut self, tasks: Vec<TaskLinks>) {
         for task in tasks {
             self.selected.insert(task.id);

@@ -15,13 +15,13 @@ use quorate_types::workflow::{
     EntryContent, JournalPage, JournalWrite, JournalWritten, NewEntry, Signal, TaskTree,
     WRITE_ENTRIES_MAX,
 };
-use quorate_types::{Request, RequestError, Submission, TaskDefinition, TaskId, cbor};
+use quorate_types::{Request, RequestError, Submission, TaskId, TaskSpec, cbor};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::effects::LeasedTask;
 use super::listing::report_skipped;
-use crate::routes::blobs::check_payload;
+use crate::routes::blobs::{check_payload, screen};
 use crate::server::answer::{Json, NoContent};
 use crate::server::ownership::{self, Resource};
 use crate::server::params::LIMIT_MAX;
@@ -117,6 +117,16 @@ pub(crate) async fn write_many(
     Ok(Json(JournalOutcomes { results: commit_all(input, writes).await }))
 }
 
+/// Commits a write of a worker's stream.
+pub(crate) async fn write_streamed(
+    input: &Input,
+    task: TaskId,
+    body: WriteJournal,
+) -> ApiResult<JournalWritten> {
+    let write = checked(input, task, body).await?;
+    input.request(op::write_journal(write)).await
+}
+
 /// Commits the writes of a worker's exchange.
 pub(crate) async fn write_exchanged(
     input: &Input,
@@ -173,7 +183,7 @@ async fn claim_key(input: &Input, writes: &[&JournalWrite]) -> ApiResult<()> {
 async fn checked(input: &Input, task: TaskId, body: WriteJournal) -> ApiResult<JournalWrite> {
     let WriteJournal { task: _, token, after, entries: inputs, handled, suspend, events } = body;
     let has_children = inputs.iter().any(|entry| entry.child.is_some() || entry.send.is_some());
-    let parent = if has_children { spec_of(input, task).await? } else { TaskDefinition::default() };
+    let parent = if has_children { spec_of(input, task).await? } else { TaskSpec::default() };
     let mut entries = Vec::with_capacity(inputs.len());
     for entry in inputs {
         let entry = new_entry(entry, &parent)?;
@@ -185,8 +195,10 @@ async fn checked(input: &Input, task: TaskId, body: WriteJournal) -> ApiResult<J
             }
             EntryContent::Save(changes, appends) => {
                 let deadline_ms = input.deadline();
-                let leased = LeasedTask { api: &input.api, task, token, deadline_ms };
-                leased.check_state(changes, appends).await?;
+                let leased =
+                    LeasedTask { api: &input.api, access: &input.access, task, token, deadline_ms };
+                let extended = entry.extends.as_ref().map_or(&[][..], |it| &it.keys);
+                leased.check_state(changes, appends, extended).await?;
                 None
             }
             EntryContent::Signal { .. } | EntryContent::Sleep { .. } => None,
@@ -197,11 +209,20 @@ async fn checked(input: &Input, task: TaskId, body: WriteJournal) -> ApiResult<J
         entries.push(entry);
     }
     let events = EventInput::into_events(events)?;
+
+    let others = || {
+        let causes = entries.iter().filter_map(|entry| entry.cause.clone().map(Into::into));
+        causes
+            .chain(events.iter().map(|event| event.data.clone()))
+            .map(quorate_types::Payload::Inline)
+            .collect()
+    };
+    screen(&input.api, &input.access, others, input.deadline()).await?;
     Ok(JournalWrite { task, token, after, entries, handled, suspend, events })
 }
 
 /// The fields that a child inherits never change, so the local copy is right if it has the task.
-pub(super) async fn spec_of(input: &Input, task: TaskId) -> ApiResult<TaskDefinition> {
+pub(super) async fn spec_of(input: &Input, task: TaskId) -> ApiResult<TaskSpec> {
     let read = |consistency| input.api.request_raw(op::task(task, consistency), input.deadline());
     let found = match read(Consistency::Stale).await {
         Err(RequestError::NotFound(_)) => read(Consistency::Linearizable).await,
@@ -210,7 +231,7 @@ pub(super) async fn spec_of(input: &Input, task: TaskId) -> ApiResult<TaskDefini
     Ok(found?.0.spec)
 }
 
-fn new_entry(entry: EntryInput, parent: &TaskDefinition) -> ApiResult<NewEntry> {
+fn new_entry(entry: EntryInput, parent: &TaskSpec) -> ApiResult<NewEntry> {
     let EntryInput {
         name,
         value,
@@ -218,6 +239,7 @@ fn new_entry(entry: EntryInput, parent: &TaskDefinition) -> ApiResult<NewEntry> 
         took_ms,
         began_after,
         cause,
+        types,
         child,
         detached,
         send,
@@ -226,14 +248,17 @@ fn new_entry(entry: EntryInput, parent: &TaskDefinition) -> ApiResult<NewEntry> 
         sleep_ms,
         state,
         append,
+        extends,
     } = entry;
     let is_step = value.is_some() || error.is_some();
     let misplaced = [
         ("took_ms", took_ms.is_some() && !is_step, "`value` or `error`"),
         ("began_after", began_after.is_some() && !is_step, "`value` or `error`"),
         ("cause", cause.is_some() && error.is_none(), "`error`"),
+        ("types", types.is_some() && value.is_none(), "`value`"),
         ("detached", detached && child.is_none(), "`child`"),
         ("append", !append.is_empty() && state.is_none(), "`state`"),
+        ("extends", extends.is_some() && state.is_none(), "`state`"),
         ("timeout_ms", timeout_ms.is_some() && !signal, "`\"signal\": true`"),
     ];
     if let Some((field, _, needed)) = misplaced.iter().find(|(_, is_misplaced, _)| *is_misplaced) {
@@ -263,10 +288,10 @@ fn new_entry(entry: EntryInput, parent: &TaskDefinition) -> ApiResult<NewEntry> 
             return Err(ApiError::invalid(format!("the entry `{name}` has no single kind"), next));
         }
     };
-    Ok(NewEntry { name, content, began_after, cause })
+    Ok(NewEntry { name, content, began_after, cause, types, extends })
 }
 
-fn child_submission(task: TaskInput, parent: &TaskDefinition) -> Result<Submission, RequestError> {
+fn child_submission(task: TaskInput, parent: &TaskSpec) -> Result<Submission, RequestError> {
     let (counts_lost, delay_ms) = (task.sets_attempts_max(), task.delay_ms());
     // A child is identified by its parent and its name, so it needs no nonce.
     Ok(Submission { spec: task.into_child(parent)?, nonce: (0, 0, 0), counts_lost, delay_ms })
@@ -274,10 +299,10 @@ fn child_submission(task: TaskInput, parent: &TaskDefinition) -> Result<Submissi
 
 /// Another session may have other workers, so its turn takes neither the queue nor the priority of
 /// the sender. It does take the fairness key, which stands for the tenant.
-fn sent_submission(turn: TaskInput, sender: &TaskDefinition) -> Result<Submission, RequestError> {
+fn sent_submission(turn: TaskInput, sender: &TaskSpec) -> Result<Submission, RequestError> {
     let counts_lost = turn.sets_attempts_max();
     let delay_ms = turn.delay_ms();
-    let mut spec = turn.into_definition(Some(&sender.namespace))?;
+    let mut spec = turn.into_spec(Some(&sender.namespace))?;
     spec.fairness_key = spec.fairness_key.or_else(|| sender.fairness_key.clone());
     Ok(Submission { spec, nonce: (0, 0, 0), counts_lost, delay_ms })
 }

@@ -2,19 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use quorate_types::TaskState;
+use quorate_types::http::TaskResponse;
 use quorate_types::queue::{TaskQuery, TaskSearch};
 use quorate_types::run::RunView;
 use quorate_types::service::{TaskFilter, op};
-use quorate_types::task_info::{TaskInfo, TaskInfoPage};
-use quorate_types::view::SkippedTasks;
+use quorate_types::view::{SkippedTasks, TaskPage, TaskView};
 use quorate_types::workflow::WorkflowFields;
-use quorate_types::{ErrorCode, RequestError, TaskState};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{labels, state};
 use crate::server::answer::Json;
-use crate::server::wire::{OneTask, TaskBody};
 use crate::server::{ApiError, ApiResult, Input};
 
 /// A task, and its place in a workflow if it has one.
@@ -35,7 +34,7 @@ pub(crate) struct WithWorkflow<T> {
 #[schemars(rename = "TaskPage")]
 pub(crate) struct Listing {
     /// The tasks.
-    tasks: Vec<WithWorkflow<TaskBody>>,
+    tasks: Vec<WithWorkflow<TaskView>>,
     /// The cursor for the next page; absent on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     cursor: Option<String>,
@@ -54,31 +53,29 @@ pub(super) fn report_skipped(input: &Input, skipped: SkippedTasks) -> Option<Ski
     Some(skipped)
 }
 
-pub(crate) async fn one(input: &Input) -> ApiResult<Json<WithWorkflow<OneTask>>> {
+pub(crate) async fn one(input: &Input) -> ApiResult<Json<WithWorkflow<TaskResponse>>> {
     let (mut task, stale) =
         input.request(op::task(input.id()?, input.params.consistency()?)).await?;
-    complete_from_older_server(input, std::slice::from_mut(&mut task)).await?;
 
     let fields = task.workflow.take().unwrap_or_default();
     let run = task.run.take();
-    let task = OneTask { task: TaskBody::new(task, input.shape), stale };
+    let task = TaskResponse { task, stale };
     Ok(Json(WithWorkflow { task, fields, run }))
 }
 
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<Listing>> {
-    let (TaskInfoPage { mut tasks, cursor, counts, stale }, skipped) = page(input).await?;
+    let (TaskPage { tasks, cursor, counts, stale }, skipped) = page(input).await?;
     let skipped = report_skipped(input, skipped);
-    complete_from_older_server(input, &mut tasks).await?;
 
     let tasks = tasks.into_iter().map(|mut task| {
         let fields = task.workflow.take().unwrap_or_default();
         let run = task.run.take();
-        WithWorkflow { task: TaskBody::new(task, input.shape), fields, run }
+        WithWorkflow { task, fields, run }
     });
     Ok(Json(Listing { tasks: tasks.collect(), cursor, counts, stale, skipped }))
 }
 
-async fn page(input: &Input) -> ApiResult<(TaskInfoPage, SkippedTasks)> {
+async fn page(input: &Input) -> ApiResult<(TaskPage, SkippedTasks)> {
     let query = query(input)?;
     let consistency = input.params.consistency()?;
     let only_roots = input.params.flag("roots")? == Some(true);
@@ -86,12 +83,14 @@ async fn page(input: &Input) -> ApiResult<(TaskInfoPage, SkippedTasks)> {
     let waiting = input.params.flag("waiting")?;
     let key = input.params.one::<String>("idempotency_key")?;
     let paused = input.params.flag("paused")?;
-    if waiting.is_some() || key.is_some() || paused.is_some() {
+    let cancelling = input.params.flag("cancelling")?;
+    if waiting.is_some() || key.is_some() || paused.is_some() || cancelling.is_some() {
         let mut search = TaskSearch::from(query);
         search.only_roots = only_roots;
         search.waiting = waiting;
         search.idempotency_key = key;
         search.paused = paused;
+        search.cancelling = cancelling;
         if paused == Some(true) {
             search.query.filter.state.get_or_insert(TaskState::Retrying);
         }
@@ -101,15 +100,8 @@ async fn page(input: &Input) -> ApiResult<(TaskInfoPage, SkippedTasks)> {
         }
         return input.request(op::search_tasks(search, consistency).with_skipped()).await;
     }
-    if only_roots {
-        let roots = op::root_tasks(query.clone(), consistency).with_skipped();
-        if let Some(page) = unless_too_old(input.api.request_raw(roots, input.deadline()).await)? {
-            return Ok(page);
-        }
-    }
-    // A worker node forwards the request, and an older server decodes only the plain form.
-    let request = if query.is_plain() {
-        op::tasks(query.filter, consistency)
+    let request = if only_roots {
+        op::root_tasks(query, consistency)
     } else {
         op::find_tasks(query, consistency)
     };
@@ -135,29 +127,4 @@ fn query(input: &Input) -> ApiResult<TaskQuery> {
     };
     let (labels, capabilities) = (labels(input)?, params.all("capability"));
     Ok(TaskQuery { filter, labels, capabilities, newest_first })
-}
-
-/// Below feature level 26, the workflow fields take a second read. The node has just served the
-/// tasks, so its own state is recent enough.
-async fn complete_from_older_server(input: &Input, tasks: &mut [TaskInfo]) -> ApiResult<()> {
-    if tasks.iter().all(|task| task.workflow.is_some()) {
-        return Ok(());
-    }
-
-    let request = op::workflow_fields(tasks.iter().map(|task| task.id).collect());
-    let found = unless_too_old(input.api.request_raw(request, input.deadline()).await)?;
-    for (task, mut fields) in tasks.iter_mut().zip(found.unwrap_or_default()) {
-        // The task may have suspended between the two reads.
-        fields.waiting.take_if(|_waiting| task.state != TaskState::Queued);
-        task.workflow = Some(fields);
-    }
-    Ok(())
-}
-
-/// Returns `None` at a feature level at which no task has a workflow.
-fn unless_too_old<T>(result: Result<T, RequestError>) -> Result<Option<T>, RequestError> {
-    match result {
-        Err(error) if error.code() == ErrorCode::NeedsUpgrade => Ok(None),
-        result => result.map(Some),
-    }
 }

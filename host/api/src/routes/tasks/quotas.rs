@@ -1,7 +1,7 @@
 //! `/v1/quotas`: limits on a namespace, a queue, or each matching fairness key.
 
 use quorate_types::error::check_size;
-use quorate_types::quota::{Quota, QuotaChange, QuotaList, QuotaRequest, QuotaRule, QuotaView};
+use quorate_types::quota::{Quota, QuotaChange, QuotaList, QuotaRequest, QuotaView};
 use quorate_types::service::{Consistency, op};
 use quorate_types::{Request, RequestError};
 
@@ -11,7 +11,7 @@ use crate::server::{ApiResult, Input};
 
 const QUEUE_BYTES_MAX: usize = 128;
 
-async fn change(input: &Input, quota: Option<QuotaRule>) -> ApiResult<NoContent> {
+async fn change(input: &Input, quota: Option<Quota>) -> ApiResult<NoContent> {
     let change = QuotaChange { id: named(input), quota, is_confined: input.access.is_limited() };
     input.commit(Request::Quota(QuotaRequest::Change(Box::new(change)))).await
 }
@@ -25,24 +25,20 @@ async fn read(input: &Input, consistency: Consistency) -> ApiResult<QuotaView> {
 }
 
 pub(crate) async fn set(input: &Input, quota: Quota) -> ApiResult<NoContent> {
-    let quota = QuotaRule::from(quota);
     // The ledger checks this too, but only after an oversized definition has entered the log.
     quota.check()?;
+    quota.check_divisible(input.api.node.layout().shard_count().into())?;
     check_size("the field `queue`", quota.queue.as_deref().map_or(0, str::len), QUEUE_BYTES_MAX)?;
     change(input, Some(quota)).await
 }
 
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<QuotaList>> {
-    let mut list =
-        input.request(op::quotas(input.namespace(), input.params.consistency()?)).await?;
-    list.quotas.iter_mut().for_each(|view| input.shape.fit_quota(view));
-    Ok(Json(list))
+    let request = op::quotas(input.namespace(), input.params.consistency()?);
+    Ok(Json(input.request(request).await?))
 }
 
 pub(crate) async fn one(input: &Input) -> ApiResult<Json<QuotaView>> {
-    let mut view = read(input, input.params.consistency()?).await?;
-    input.shape.fit_quota(&mut view);
-    Ok(Json(view))
+    Ok(Json(read(input, input.params.consistency()?).await?))
 }
 
 /// Succeeds if the quota does not exist, so that a removal that reached some shards can be repeated.

@@ -1,4 +1,4 @@
-//! Removes tasks by filter, and trees of tasks.
+//! Removes tasks with their descendants, by id or by filter.
 //!
 //! A tree is removed from its leaves upwards. After an interruption, each remaining task still has
 //! its ancestors, so the same request finds it again.
@@ -12,30 +12,43 @@ use quorate_types::service::{Consistency, LINKS_MAX, LinkQuery, LinkState, op};
 use quorate_types::{RequestError, TaskId};
 
 use super::forest::{Forest, read_links};
-use super::select::{check_filtered, filter, identity, interrupted};
-use crate::server::answer::Json;
+use super::select::{by_filter, by_id, check_filtered, filter, identity, interrupted};
+use crate::server::answer::{Json, NoContent};
 use crate::server::{ApiResult, Input, idempotency};
 
 /// A filter's trees are removed once this many tasks are known, which take a few MiB. Each round
 /// may have to scan the archive, so rounds are much larger than pages.
 const ROUND_TASKS: usize = 50_000;
 
+pub(crate) async fn one(input: &Input) -> ApiResult<NoContent> {
+    if input.params.flag("tree")? == Some(false) {
+        return by_id(input, op::remove_tasks).await;
+    }
+    tree(input).await.map(|_removed| NoContent)
+}
+
 pub(crate) async fn tree(input: &Input) -> ApiResult<Json<TasksRemoved>> {
     let root = input.id()?;
-    let key = tree_identity(input, TaskSelector::Id(root));
+    let key = tree_identity(input, LinkQuery::Selected(TaskSelector::Id(root)));
     input.once(key, remove_tree(input, root)).await.map(|removed| answer(input, removed))
 }
 
 pub(crate) async fn matching(input: &Input) -> ApiResult<Json<TasksRemoved>> {
     check_filtered(input, "remove every finished task")?;
-    if input.params.flag("tree")? != Some(true) {
-        return remove_only_matching(input).await.map(|removed| answer(input, removed));
-    }
+    let mut removed = TasksRemoved::default();
+    let select: fn(TaskSelector) -> LinkQuery = match input.params.flag("tree")? {
+        None => LinkQuery::Removable,
+        Some(true) => LinkQuery::Selected,
+        Some(false) => {
+            let Json(counts) = by_filter(input, op::remove_tasks).await?;
+            (removed.count, removed.skipped) = (counts.count, counts.skipped);
+            return Ok(Json(removed));
+        }
+    };
 
-    let key = tree_identity(input, filter(input)?(None));
+    let key = tree_identity(input, select(filter(input)?(None)));
     let removal = async {
-        let mut removed = TasksRemoved::default();
-        let result = remove_matching_trees(input, &mut removed).await;
+        let result = remove_matching_trees(input, select, &mut removed).await;
         result.map_err(|error| interrupted(error, removed.count))?;
         Ok(removed)
     };
@@ -48,8 +61,8 @@ fn answer(input: &Input, removed: TasksRemoved) -> Json<TasksRemoved> {
 }
 
 /// The writes differ between the attempts of a removal, so its first read identifies it.
-fn tree_identity(input: &Input, selector: TaskSelector) -> Option<Idempotency> {
-    let read = op::task_links(LinkQuery::Selected(selector), Consistency::Linearizable);
+fn tree_identity(input: &Input, query: LinkQuery) -> Option<Idempotency> {
+    let read = op::task_links(query, Consistency::Linearizable);
     input.key.is_some().then(|| identity(input, &read))
 }
 
@@ -69,7 +82,7 @@ async fn remove_tree(input: &Input, root: TaskId) -> ApiResult<TasksRemoved> {
     if let Some(lost) = forest.in_state(LinkState::Lost).next() {
         let cause = format!(
             "the pack of task {lost} is lost, so its children are unknown; run `quorate doctor`, \
-             or remove that task alone first"
+             or first remove that task alone with `quorate task rm --keep-children {lost}`"
         );
         return Err(refusal(cause).into());
     }
@@ -80,7 +93,11 @@ async fn remove_tree(input: &Input, root: TaskId) -> ApiResult<TasksRemoved> {
     Ok(removed)
 }
 
-async fn remove_matching_trees(input: &Input, removed: &mut TasksRemoved) -> ApiResult<()> {
+async fn remove_matching_trees(
+    input: &Input,
+    select: fn(TaskSelector) -> LinkQuery,
+    removed: &mut TasksRemoved,
+) -> ApiResult<()> {
     let page_at = filter(input)?;
     // A task that stays may be met twice: as a descendant, and in a later round as a match.
     let mut unfinished = BTreeSet::new();
@@ -90,7 +107,7 @@ async fn remove_matching_trees(input: &Input, removed: &mut TasksRemoved) -> Api
     let mut shard = None;
     let mut from = None;
     loop {
-        let page = read_links(input, LinkQuery::Selected(page_at(from))).await?;
+        let page = read_links(input, select(page_at(from))).await?;
         shard = page.tasks.first().map(|task| task.id.shard()).or(shard);
         from = page.next;
         forest.select(page.tasks);
@@ -112,7 +129,7 @@ async fn remove_matching_trees(input: &Input, removed: &mut TasksRemoved) -> Api
     Ok(())
 }
 
-async fn remove_forest(
+pub(super) async fn remove_forest(
     input: &Input,
     forest: &Forest,
     removed: &mut TasksRemoved,
@@ -125,41 +142,4 @@ async fn remove_forest(
         removed.count += changed.tasks.len() as u64;
     }
     Ok(())
-}
-
-/// Removes the matching tasks, and reports the children that remain.
-async fn remove_only_matching(input: &Input) -> ApiResult<TasksRemoved> {
-    let page_at = filter(input)?;
-    let first = identity(input, &op::remove_tasks(page_at(None)));
-
-    let mut removed = TasksRemoved::default();
-    let mut orphaned = BTreeSet::new();
-    let mut reads_links = true;
-    let mut from = None;
-    for step in 0.. {
-        // The links only serve a warning, so the removal goes on without them, as below level 26.
-        let read = op::task_links(LinkQuery::Removable(page_at(from)), Consistency::Stale);
-        let links = if reads_links { input.request(read).await.ok() } else { None };
-        reads_links = links.is_some();
-
-        let key = if step == 0 { first } else { first.step(step) };
-        let sent =
-            input.write_as(Some(key), op::remove_tasks(page_at(from)), input.deadline()).await;
-        let changed = sent.map_err(|error| interrupted(error, removed.count))?;
-        removed.count += changed.tasks.len() as u64;
-        removed.skipped += changed.skipped;
-
-        let gone = BTreeSet::from_iter(changed.tasks);
-        let parents = links.into_iter().flat_map(|page| page.tasks);
-        orphaned.extend(parents.filter(|it| gone.contains(&it.id)).flat_map(|it| it.children));
-        gone.iter().for_each(|id| _ = orphaned.remove(id));
-
-        from = changed.next;
-        if from.is_none() {
-            break;
-        }
-    }
-
-    removed.orphaned = orphaned.into_iter().collect();
-    Ok(removed)
 }

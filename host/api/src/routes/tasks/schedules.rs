@@ -1,40 +1,41 @@
 //! `/v1/schedules`: tasks that the cluster submits at the times of a cron expression.
 
 use quorate_types::queue::ScopedName;
-use quorate_types::schedule::{NewSchedule, ScheduleDefinition, ScheduleRequest};
+use quorate_types::schedule::{
+    NewSchedule, SchedulePage, ScheduleRequest, ScheduleSpec, ScheduleView,
+};
 use quorate_types::service::{Consistency, op};
 use quorate_types::{Request, RequestError};
 
 use super::queues::{listing, named};
 use crate::routes::blobs::check_payload;
 use crate::server::answer::{Created, Json, NoContent};
-use crate::server::wire::{ScheduleBody, SchedulesBody};
 use crate::server::{ApiResult, Input, only};
 
-async fn read(input: &Input, id: ScopedName, consistency: Consistency) -> ApiResult<ScheduleBody> {
+async fn read(input: &Input, id: ScopedName, consistency: Consistency) -> ApiResult<ScheduleView> {
     let request = op::schedule(id, consistency);
-    let schedule = only(input.request(request).await?.schedules)?;
-    Ok(ScheduleBody::new(schedule, input.shape))
+    only(input.request(request).await?.schedules)
 }
 
 async fn change(input: &Input, request: ScheduleRequest) -> ApiResult<NoContent> {
     input.commit(Request::Schedule(request)).await
 }
 
-async fn checked_definition(input: &Input, body: NewSchedule) -> ApiResult<ScheduleDefinition> {
-    let spec = body.into_definition(input.named_namespace())?;
+async fn checked_definition(input: &Input, body: NewSchedule) -> ApiResult<ScheduleSpec> {
+    let spec = body.into_spec(input.named_namespace())?;
     if let Some(audit) = input.audit_line() {
         audit.set_namespace(&spec.task.namespace);
         audit.note("name", spec.id().name);
     }
 
     input.access.check_namespace(&spec.task.namespace)?;
+    spec.check_meaning().map_err(RequestError::Invalid)?;
     input.warn_of_capabilities(&spec.task.capabilities);
     check_payload(input, "the input", &spec.task.input).await?;
     Ok(spec)
 }
 
-pub(crate) async fn add(input: &Input, body: NewSchedule) -> ApiResult<Created<ScheduleBody>> {
+pub(crate) async fn add(input: &Input, body: NewSchedule) -> ApiResult<Created<ScheduleView>> {
     let spec = checked_definition(input, body).await?;
     let (id, warnings) = (spec.id(), spec.warnings());
     let NoContent = change(input, ScheduleRequest::Add(Box::new(spec))).await?;
@@ -57,12 +58,12 @@ pub(crate) async fn replace(input: &Input, body: NewSchedule) -> ApiResult<NoCon
     Ok(NoContent)
 }
 
-pub(crate) async fn list(input: &Input) -> ApiResult<Json<SchedulesBody>> {
+pub(crate) async fn list(input: &Input) -> ApiResult<Json<SchedulePage>> {
     let request = op::schedules(listing(input)?, input.params.consistency()?);
-    Ok(Json(SchedulesBody::new(input.request(request).await?, input.shape)))
+    Ok(Json(input.request(request).await?))
 }
 
-pub(crate) async fn one(input: &Input) -> ApiResult<Json<ScheduleBody>> {
+pub(crate) async fn one(input: &Input) -> ApiResult<Json<ScheduleView>> {
     Ok(Json(read(input, named(input), input.params.consistency()?).await?))
 }
 

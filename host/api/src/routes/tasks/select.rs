@@ -1,36 +1,65 @@
-//! Retries, cancels and removes tasks, by id or by filter, and skips their waiting time.
+//! Retries and cancels tasks, by id or by filter, and skips their waiting time.
 
+use std::time::Duration;
+
+use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
 use quorate_types::http::{TaskCounts, TimeSkipped};
 use quorate_types::idempotency::Idempotency;
 use quorate_types::problem::Problem;
 use quorate_types::recovery::{TaskSelector, TasksChanged};
-use quorate_types::service::{TypedRequest, op};
+use quorate_types::run::TENTATIVE_CANCEL_MS;
+use quorate_types::service::{Consistency, TypedRequest, op};
+use quorate_types::view::Submitted;
 use quorate_types::{Request, TaskId};
 
-use crate::routes::tasks;
+use crate::routes::tasks::{self, task_wait};
 use crate::server::answer::{Json, NoContent};
 use crate::server::{ApiError, ApiResult, Input, idempotency};
 
+/// The time after which a tentative cancel has been decided, with a margin for the leader's sweep.
+const TENTATIVE_WAIT: Duration = Duration::from_millis(TENTATIVE_CANCEL_MS + 1_000);
+
 /// Makes the request that changes the selected tasks.
-trait Change: Fn(TaskSelector) -> TypedRequest<TasksChanged> {}
+pub(super) trait Change: Fn(TaskSelector) -> TypedRequest<TasksChanged> {}
 
 impl<F: Fn(TaskSelector) -> TypedRequest<TasksChanged>> Change for F {}
 
 pub(crate) async fn cancel(input: &Input) -> ApiResult<NoContent> {
     match grace_ms(input)? {
-        0 => input.commit(Request::Cancel(input.id()?)).await,
-        grace_ms => by_id(input, |task| op::cancel_tasks(task, grace_ms)).await,
+        Some(0) => input.commit(Request::Cancel(input.id()?)).await,
+        Some(grace_ms) => by_id(input, |task| op::cancel_tasks(task, grace_ms)).await,
+        None => {
+            by_id(input, op::cancel_and_compensate).await?;
+            await_tentative_cancel(input, input.id()?).await;
+            Ok(NoContent)
+        }
+    }
+}
+
+/// Waits for the end of a running task that has shown no step, so that a plain task is cancelled
+/// when the request returns. The cancel has succeeded, so no error is returned.
+async fn await_tentative_cancel(input: &Input, id: TaskId) {
+    let read = input.api.request_raw(op::task(id, Consistency::Linearizable), input.deadline());
+    let cancel = read.await.ok().and_then(|(task, _stale)| task.run?.cancel);
+
+    if cancel.is_some_and(|cancel| cancel.tentative) {
+        task_wait::finished(input, &Submitted { id, existed: true }, TENTATIVE_WAIT).await;
     }
 }
 
 pub(crate) async fn cancel_matching(input: &Input) -> ApiResult<Json<TaskCounts>> {
     check_filtered(input, "cancel every unfinished task")?;
-    let grace_ms = grace_ms(input)?;
-    by_filter(input, |tasks| op::cancel_tasks(tasks, grace_ms)).await
+    match grace_ms(input)? {
+        Some(grace_ms) => by_filter(input, |tasks| op::cancel_tasks(tasks, grace_ms)).await,
+        None => by_filter(input, op::cancel_and_compensate).await,
+    }
 }
 
-fn grace_ms(input: &Input) -> ApiResult<u64> {
-    Ok(input.params.one("grace_ms")?.unwrap_or(0))
+/// The grace period, or none for a cancel without a time limit. Until the cluster has been raised,
+/// its members can only replay a cancel that has one.
+fn grace_ms(input: &Input) -> ApiResult<Option<u64>> {
+    let is_raised = input.api.node.feature_level() >= FEATURE_LEVEL_SAFE_RUNS;
+    Ok(input.params.one("grace_ms")?.or((!is_raised).then_some(0)))
 }
 
 pub(crate) async fn retry(input: &Input) -> ApiResult<NoContent> {
@@ -46,10 +75,6 @@ pub(crate) async fn skip_time(input: &Input) -> ApiResult<Json<TimeSkipped>> {
     let identity = identity(input, &request);
     let skipped_ms = input.write_as(Some(identity), request, input.deadline()).await?;
     Ok(Json(TimeSkipped { skipped_ms }))
-}
-
-pub(crate) async fn remove(input: &Input) -> ApiResult<NoContent> {
-    by_id(input, op::remove_tasks).await
 }
 
 pub(crate) async fn retry_matching(input: &Input) -> ApiResult<Json<TaskCounts>> {
@@ -78,7 +103,7 @@ pub(super) fn identity<T>(input: &Input, request: &TypedRequest<T>) -> Idempoten
     idempotency::identity(&input.key_scope(), &key, &request.request)
 }
 
-async fn by_id(input: &Input, change: impl Change) -> ApiResult<NoContent> {
+pub(super) async fn by_id(input: &Input, change: impl Change) -> ApiResult<NoContent> {
     let request = change(TaskSelector::Id(input.id()?));
     input.write_as(Some(identity(input, &request)), request, input.deadline()).await?;
     Ok(NoContent)
@@ -101,7 +126,7 @@ pub(super) fn filter(input: &Input) -> ApiResult<impl Fn(Option<TaskId>) -> Task
 }
 
 /// Walks the shards, one bounded log entry at a time.
-async fn by_filter(input: &Input, change: impl Change) -> ApiResult<Json<TaskCounts>> {
+pub(super) async fn by_filter(input: &Input, change: impl Change) -> ApiResult<Json<TaskCounts>> {
     let page_at = filter(input)?;
     let request = |from| change(page_at(from));
     let first = identity(input, &request(None));

@@ -4,25 +4,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use quorate_types::access::Role;
-use quorate_types::feature_level::FEATURE_LEVEL_SESSION_PACKS;
 use quorate_types::http::{SessionSignalled, SignalSession, StopTurn};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::service::{
     Consistency, SessionRequest, StateQuery, StateReader, Topic, WorkflowRequest, op,
 };
 use quorate_types::session::{SessionId, SessionPage, SessionSettings, SessionView, StatePage};
+use quorate_types::worker_stream::StateSource;
 use quorate_types::workflow::Signal;
 use quorate_types::{Digest, Payload, Request, RequestError, TaskId, Token};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use super::effects::LeasedTask;
 use super::queues::listing;
 use crate::routes::blobs::check_payload;
 use crate::server::access::ticket;
-use crate::server::answer::{Json, NoContent};
+use crate::server::answer::{Json, LargeJson, NoContent};
+use crate::server::response_body::inline_bytes;
 use crate::server::subscription::Subscription;
 use crate::server::{ApiError, ApiResult, Input};
 
@@ -57,11 +56,6 @@ pub(crate) async fn configure(input: &Input, settings: SessionSettings) -> ApiRe
     input.commit(Request::Session(SessionRequest::Configure(named(input)?, settings))).await
 }
 
-pub(crate) async fn remove(input: &Input) -> ApiResult<NoContent> {
-    let force = input.params.flag("force")?.unwrap_or(false);
-    input.commit(Request::Session(SessionRequest::Remove { session: named(input)?, force })).await
-}
-
 /// The query, and the number of items that are wanted from the end of a list.
 fn state_query(input: &Input) -> ApiResult<(StateQuery, Option<usize>)> {
     let last = input.params.one::<u64>("last")?;
@@ -75,57 +69,81 @@ fn state_query(input: &Input) -> ApiResult<(StateQuery, Option<usize>)> {
     }
 }
 
-/// Charges the parts of a list to the node's budget for blobs in transit.
+/// Charges the parts of a state to the node's budget for responses.
 struct ListBudget<'a> {
     input: &'a Input,
-    permits: Mutex<Vec<OwnedSemaphorePermit>>,
 }
 
 impl<'a> ListBudget<'a> {
-    fn new(input: &'a Input) -> Self {
-        Self { input, permits: Mutex::default() }
+    /// A list is in memory as its parts, as one value, and as JSON.
+    const COPIES: usize = 3;
+
+    const fn new(input: &'a Input) -> Self {
+        Self { input }
+    }
+
+    async fn page(
+        &self,
+        read: impl Future<Output = Result<StatePage, RequestError>>,
+    ) -> Result<StatePage, RequestError> {
+        let page = read.await?;
+        self.input.read_memory.add(content_bytes(&page) * Self::COPIES)?;
+        Ok(page)
     }
 
     async fn read(&self, digest: Digest, size: u64) -> Result<Bytes, RequestError> {
-        // Only the first part waits, or reads that hold a part each could wait for one another.
-        let is_first = self.permits.lock().is_empty();
-        let wait_ms = if is_first { self.input.deadline() } else { 0 };
-
-        match self.input.api.blob_permit(size, wait_ms).await {
-            Ok(permit) => self.permits.lock().push(permit),
-            Err(_full) if is_first => {
-                let what = "the buffer for blobs in transit".to_owned();
-                return Err(RequestError::Busy { what, retry_after_ms: 1_000 });
-            }
-            Err(_full) => {}
-        }
+        let bytes = usize::try_from(size).unwrap_or(usize::MAX);
+        self.input.read_memory.add(bytes.saturating_mul(Self::COPIES))?;
         self.input.api.node.get_blob(digest).await
     }
 }
 
-pub(crate) async fn state(input: &Input) -> ApiResult<Json<StatePage>> {
-    let id = named(input)?;
-    let (query, last) = state_query(input)?;
-    let consistency = input.params.consistency()?;
-
-    let page = |query| {
-        input.api.request_raw(op::session_state(id.clone(), query, consistency), input.deadline())
-    };
-    let budget = ListBudget::new(input);
-    let reader = StateReader { page, blob: |digest, size| budget.read(digest, size) };
-    Ok(Json(reader.read(&query, last).await?))
+fn content_bytes(page: &StatePage) -> usize {
+    page.values.values().map(inline_bytes).sum()
 }
 
-pub(crate) async fn turn_state(input: &Input) -> ApiResult<Json<StatePage>> {
+fn answer(page: StatePage) -> LargeJson<StatePage> {
+    LargeJson { content_bytes: content_bytes(&page), body: page }
+}
+
+pub(crate) async fn state(input: &Input) -> ApiResult<LargeJson<StatePage>> {
+    let (query, last) = state_query(input)?;
+    read_state(input, &StateSource::Session(named(input)?), &query, last).await.map(answer)
+}
+
+pub(crate) async fn turn_state(input: &Input) -> ApiResult<LargeJson<StatePage>> {
     let task = input.id()?;
     let token = Token(input.params.required("token", "pass the lease's token")?);
     let (query, last) = state_query(input)?;
+    read_state(input, &StateSource::Lease(task, token), &query, last).await.map(answer)
+}
 
-    let leased = LeasedTask { api: &input.api, task, token, deadline_ms: input.deadline() };
-    let page = |query| leased.stored_state(query);
+pub(crate) async fn read_state(
+    input: &Input,
+    source: &StateSource,
+    query: &StateQuery,
+    last: Option<usize>,
+) -> ApiResult<StatePage> {
+    let consistency = input.params.consistency()?;
+    let deadline_ms = input.deadline();
+    let page = |query| async move {
+        match *source {
+            StateSource::Lease(task, token) => {
+                let leased =
+                    LeasedTask { api: &input.api, access: &input.access, task, token, deadline_ms };
+                leased.stored_state(query).await
+            }
+            StateSource::Session(ref id) => {
+                let read = op::session_state(id.clone(), query, consistency);
+                input.api.request_raw(read, deadline_ms).await
+            }
+        }
+    };
+
     let budget = ListBudget::new(input);
+    let page = |query| budget.page(page(query));
     let reader = StateReader { page, blob: |digest, size| budget.read(digest, size) };
-    Ok(Json(reader.read(&query, last).await?))
+    Ok(reader.read(query, last).await?)
 }
 
 pub(crate) async fn signal(
@@ -187,9 +205,7 @@ pub(crate) async fn stop(input: &Input, body: StopTurn) -> ApiResult<Json<StopTu
 
 /// Reads a session without its old turns, so that a lost pack holds up neither a stop nor a signal.
 async fn current(input: &Input, id: &SessionId) -> ApiResult<SessionView> {
-    let has_packs = input.api.node.feature_level() >= FEATURE_LEVEL_SESSION_PACKS;
-    let read = if has_packs { op::current_turn } else { op::session };
-    input.request(read(id.clone(), Consistency::Linearizable)).await
+    input.request(op::current_turn(id.clone(), Consistency::Linearizable)).await
 }
 
 /// The turn that a signal is meant for, if that turn awaits it.

@@ -3,7 +3,7 @@
 use quorate_types::http::{GraphInput, GraphTaskInput, SubmitOutcome, SubmittedMany, TaskInput};
 use quorate_types::limits::SUBMIT_BATCH_MAX;
 use quorate_types::service::op;
-use quorate_types::view::Submitted;
+use quorate_types::view::{Submitted, TaskView};
 use quorate_types::workflow::{GraphSubmitted, GraphTask};
 use quorate_types::{Digest, Payload, Submission, TraceId};
 use schemars::JsonSchema;
@@ -16,7 +16,6 @@ use crate::server::access::ticket;
 use crate::server::answer::{Created, CreatedOrFound, Either, Json};
 use crate::server::idempotency::agreed_key;
 use crate::server::input::Warned;
-use crate::server::wire::TaskBody;
 use crate::server::{ApiError, ApiResult, Input, body, only};
 
 /// The longest key of a task, bytes.
@@ -74,7 +73,7 @@ pub(crate) struct Accepted {
     submitted: Submitted,
     /// The finished task, if the request has `wait_ms` and the task has ended in that time.
     #[serde(skip_serializing_if = "Option::is_none")]
-    task: Option<TaskBody>,
+    task: Option<TaskView>,
 }
 
 type One = CreatedOrFound<Warned<Accepted>>;
@@ -183,7 +182,7 @@ fn key_in_batch(key: &str, index: usize) -> String {
 
 fn submission(input: &Input, task: TaskInput) -> Result<Submission, ApiError> {
     let (counts_lost, delay_ms) = (task.sets_attempts_max(), task.delay_ms());
-    let spec = task.into_definition(input.named_namespace())?;
+    let spec = task.into_spec(input.named_namespace())?;
     input.access.check_namespace(&spec.namespace)?;
     input.warn_of_capabilities(&spec.capabilities);
     for (name, time) in [("not_before", spec.not_before), ("deadline", spec.deadline)] {

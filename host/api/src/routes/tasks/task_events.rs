@@ -1,26 +1,27 @@
 //! The events of tasks and sessions: a worker publishes them, and readers follow them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use quorate_types::feature_level::FEATURE_LEVEL_TICKETS;
 use quorate_types::http::{EventInput, PublishEvents};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::service::{Consistency, EventQuery, Page, Publication, StreamId, Topic, op};
 use quorate_types::session::SessionId;
 use quorate_types::task_event::{EventsPublished, TaskEvent};
+use quorate_types::ticket::TicketVerb;
 use quorate_types::{RequestError, TaskId};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::journal::spec_of;
+use super::lost_packs::LostPackWatch;
 use super::queued::{Notice, QueuedTurns, SessionEvent};
 use super::sessions::named;
-use crate::server::access::ticket::TicketStream;
+use crate::server::access::ticket::{self, TicketStream};
 use crate::server::answer::Json;
 use crate::server::sse::{EventData, Events, sse};
 use crate::server::subscription::Subscription;
-use crate::server::{ApiError, ApiResult, Closing, Input};
+use crate::server::{ApiError, ApiResult, Closing, Input, Shared};
 
 /// The time without a leader after which the stream ends, so that the client tries another node.
 const OUTAGE_MS_MAX: u64 = 15_000;
@@ -68,10 +69,14 @@ pub(crate) async fn of_task(input: &Input) -> ApiResult<Events<TaskEvent>> {
 pub(crate) async fn of_session(input: &Input) -> ApiResult<Events<SessionEvent>> {
     let session = named(input)?;
     let last_turns = input.params.one::<u64>("last_turns")?;
-    let mut wants_queued = input.params.flag("queued")?.unwrap_or(false);
-    if wants_queued && input.api.node.feature_level() < FEATURE_LEVEL_TICKETS {
-        input.warn(format!("`queued` is ignored below feature level {FEATURE_LEVEL_TICKETS}"));
-        wants_queued = false;
+    let wants_queued = input.params.flag("queued")?.unwrap_or(false);
+
+    // The application's server may send messages that the holder of a ticket must not see.
+    if wants_queued
+        && let Some(claims) = input.access.ticket()
+        && !claims.allow.contains(&TicketVerb::Queued)
+    {
+        return Err(ticket::refuses("`queued=true`, which needs the permission `queued`").into());
     }
 
     // The request's own position wins, because a reader repeats its query when it reconnects.
@@ -137,6 +142,9 @@ struct Follower {
     pages: Subscription,
     unsent: VecDeque<TaskEvent>,
     has_last_page: bool,
+    api: Shared,
+    /// The one turn that is followed, if any.
+    turns: BTreeSet<TaskId>,
     closing: Option<Closing>,
     /// Present if the reader has a ticket.
     ticket: Option<TicketStream>,
@@ -165,6 +173,8 @@ impl Follower {
             ),
             unsent: VecDeque::new(),
             has_last_page: false,
+            api: Arc::clone(&input.api),
+            turns: turn.into_iter().collect(),
             // A reader that does not follow would take the end of the stream for its head.
             closing: waits.then(|| input.api.closing()),
             ticket: ticket.transpose()?,
@@ -200,9 +210,12 @@ impl Follower {
     /// Returns the next event. `None` ends the stream, after the last page or at shutdown.
     async fn next(&mut self) -> Result<Option<TaskEvent>, RequestError> {
         while self.unsent.is_empty() && !self.has_last_page {
+            let mut lost_packs = LostPackWatch::new();
             let page = match &mut self.closing {
                 Some(closing) => tokio::select! {
                     page = self.pages.next() => page?,
+                    (_turn, error) = lost_packs.next(&*self.api.node, &self.turns),
+                        if !self.turns.is_empty() => return Err(error),
                     () = closing.wait() => return Ok(None),
                 },
                 None => self.pages.next().await?,

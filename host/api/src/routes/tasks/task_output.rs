@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
-use quorate_types::http::OutputChunk;
+use quorate_types::http::{OutputChunk, TaskResponse};
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::service::{Page, Topic};
 use quorate_types::worker::{OutputPart, OutputPosition};
@@ -19,13 +19,13 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::task_watch;
+use crate::server::blob_reader::BlobReader;
+use crate::server::response_budget::Account;
 use crate::server::sse::{EventData, Events, Item, sse};
-use crate::server::state::timed_out;
 use crate::server::subscription::Subscription;
-use crate::server::wire::OneTask;
-use crate::server::{Api, ApiError, ApiResult, DEADLINE_MS_DEFAULT, Input, Shared};
+use crate::server::{ApiError, ApiResult, DEADLINE_MS_DEFAULT, Input, Shared};
 
-/// The pause after a failed read, such as in an election or below the feature level.
+/// The pause after a failed read, such as in an election.
 const READ_PAUSE: Duration = Duration::from_millis(500);
 /// A large result may have to come from another node.
 const RESULT_DEADLINE_MS: u64 = 60_000;
@@ -37,7 +37,7 @@ pub(crate) enum OutputEvent {
     /// `output`: the next bytes.
     Output(OutputChunk),
     /// `task`: the task, which has ended.
-    Task(Box<OneTask>),
+    Task(Box<TaskResponse>),
 }
 
 impl EventData for OutputEvent {
@@ -53,13 +53,15 @@ impl EventData for OutputEvent {
 
 struct Follower {
     api: Shared,
+    account: Account,
     parts: Subscription,
-    states: BoxStream<'static, Item<OneTask>>,
+    states: BoxStream<'static, Item<TaskResponse>>,
     may_have_output: bool,
     /// The end of the output that was sent, and the bytes that follow it.
     position: OutputPosition,
     unsent: Option<Bytes>,
-    ended: Option<Box<OneTask>>,
+    result: Option<ResultRest>,
+    ended: Option<Box<TaskResponse>>,
 }
 
 pub(crate) async fn follow(input: &Input) -> ApiResult<Events<OutputEvent>> {
@@ -73,11 +75,13 @@ pub(crate) async fn follow(input: &Input) -> ApiResult<Events<OutputEvent>> {
     let topic = Topic::Output(input.id()?, position);
     let follower = Follower {
         api: Arc::clone(&input.api),
+        account: input.account.clone(),
         parts: Subscription::new(Arc::clone(&input.api), topic, DEADLINE_MS_DEFAULT),
         states: task_watch::states(input).await?,
         may_have_output: false,
         position,
         unsent: None,
+        result: None,
         ended: None,
     };
     Ok(sse(stream::unfold(Some(follower), |follower| async move {
@@ -100,6 +104,11 @@ impl Follower {
                 let chunk = Payload::Inline(part.bytes);
                 return Ok(Some(OutputEvent::Output(OutputChunk { attempt, offset, chunk })));
             }
+            if let Some(mut result) = self.result.take() {
+                self.unsent = result.next().await?;
+                self.result = self.unsent.is_some().then_some(result);
+                continue;
+            }
             if let Some(task) = self.ended.take() {
                 return Ok(Some(OutputEvent::Task(task)));
             }
@@ -116,18 +125,28 @@ impl Follower {
         }
     }
 
-    async fn on_state(&mut self, response: OneTask) -> Result<(), ApiError> {
+    async fn on_state(&mut self, response: TaskResponse) -> Result<(), ApiError> {
         let task = &response.task;
         // A task that waits between its steps is queued, and keeps its output.
         self.may_have_output =
             task.attempts > 0 && matches!(task.state, TaskState::Leased | TaskState::Queued);
         if let Some(result) = &task.result {
-            let whole = OutputPart { offset: 0, bytes: content(&self.api, result).await? };
+            let reader = match result {
+                Payload::Inline(content) => BlobReader::in_memory(content.clone()),
+                Payload::Blob { digest, .. } => {
+                    BlobReader::open(&self.api, &self.account, *digest, RESULT_DEADLINE_MS).await?
+                }
+            };
             let offset = Some(self.position.offset_in(task.attempts));
-            let offset = offset.filter(|offset| *offset <= whole.end()).unwrap_or(0);
-            // An empty result still has to replace the output of an earlier attempt.
-            let starts_over = offset < self.position.offset;
-            self.unsent = whole.since(offset).filter(|rest| starts_over || !rest.is_empty());
+            let offset = offset.filter(|offset| *offset <= reader.size()).unwrap_or(0);
+
+            if offset < reader.size() {
+                let to_skip = usize::try_from(offset).unwrap_or(usize::MAX);
+                self.result = Some(ResultRest { reader, to_skip });
+            } else if offset < self.position.offset {
+                // An empty result still has to replace the output of an earlier attempt.
+                self.unsent = Some(Bytes::new());
+            }
             self.position = OutputPosition { attempt: task.attempts, offset };
         }
         if task.state.is_final() {
@@ -152,14 +171,22 @@ async fn read(parts: &mut Subscription) -> (u32, OutputPart) {
     }
 }
 
-async fn content(api: &Api, result: &Payload) -> Result<Bytes, ApiError> {
-    match result {
-        Payload::Inline(bytes) => Ok(bytes.clone()),
-        Payload::Blob { digest, size } => {
-            let _permit = api.blob_permit(*size, RESULT_DEADLINE_MS).await?;
-            let timeout = Duration::from_millis(RESULT_DEADLINE_MS);
-            let blob = tokio::time::timeout(timeout, api.node.get_blob(*digest)).await;
-            Ok(blob.map_err(|_elapsed| timed_out())??)
+/// The part of a task's result that has not been sent.
+struct ResultRest {
+    reader: BlobReader,
+    /// The bytes at the start that the client has had as output.
+    to_skip: usize,
+}
+
+impl ResultRest {
+    async fn next(&mut self) -> Result<Option<Bytes>, ApiError> {
+        while let Some(mut part) = self.reader.next().await? {
+            let skipped = self.to_skip.min(part.len());
+            self.to_skip -= skipped;
+            if skipped < part.len() {
+                return Ok(Some(part.split_off(skipped)));
+            }
         }
+        Ok(None)
     }
 }

@@ -11,26 +11,30 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, stream};
+use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::service::{Consistency, Source, op};
-use quorate_types::task_info::TaskInfo;
-use quorate_types::view::Submitted;
+use quorate_types::view::{Submitted, TaskView};
 use quorate_types::{Event, EventKind, GroupId, Request, RequestError, TaskId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
+use super::lost_packs::LostPackWatch;
 use crate::server::access::Access;
+use crate::server::response_body::inline_bytes;
+use crate::server::response_budget::{Account, Share};
 use crate::server::sse::{EventData, Events, sse_with_greeting};
-use crate::server::wire::{Shape, TaskBody};
 use crate::server::{ApiError, ApiResult, Closing, Input, Shared};
 
 /// The tasks of one request, which take about 100 bytes each.
 const TASKS_MAX: usize = 10_000;
 pub(crate) const WAIT_MS_MAX: u64 = 60_000;
-/// The records that are read at once, with up to 128 KiB each.
+/// The records that are read at once, if they fit the budget for responses.
 const READS_MAX: usize = 64;
+/// A record's input and result.
+const RECORD_BYTES_MAX: usize = 2 * INLINE_BYTES_MAX;
 /// A node that cannot catch up in this time ends the stream, so that the client tries another.
 const CATCH_UP_MS: u64 = 3_000;
 
@@ -58,8 +62,8 @@ pub(crate) struct Waited {
     id: TaskId,
     /// The finished task, in the event `task`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    task: Option<TaskBody>,
-    /// The reason why the task cannot be read, in the event `failed`.
+    task: Option<TaskView>,
+    /// The reason why the task cannot be read or cannot start, in the event `failed`.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<Problem>,
 }
@@ -118,7 +122,7 @@ pub(super) async fn finished(
     input: &Input,
     submitted: &Submitted,
     time: Duration,
-) -> Option<TaskBody> {
+) -> Option<TaskView> {
     // A new task cannot have been retried yet.
     let catch_up =
         input.api.node.layout().group_of_task(submitted.id).filter(|_group| submitted.existed);
@@ -134,8 +138,8 @@ pub(super) async fn finished(
 struct Reader {
     api: Shared,
     access: Access,
+    account: Account,
     namespace: Option<String>,
-    shape: Shape,
     deadline_ms: u64,
     has_local_tasks: bool,
     _permit: Arc<OwnedSemaphorePermit>,
@@ -146,8 +150,8 @@ impl Reader {
         Ok(Self {
             api: Arc::clone(&input.api),
             access: input.access.clone(),
+            account: input.account.clone(),
             namespace: input.named_namespace().map(str::to_owned),
-            shape: input.shape,
             deadline_ms: input.deadline(),
             has_local_tasks: false,
             _permit: Arc::new(input.api.stream_permit()?),
@@ -162,14 +166,12 @@ impl Reader {
     async fn outcome(&self, id: TaskId) -> Option<Waited> {
         match self.read(id).await.and_then(|task| self.check(task)) {
             Ok(task) if !task.state.is_final() => None,
-            Ok(task) => {
-                Some(Waited { id, task: Some(TaskBody::new(task, self.shape)), problem: None })
-            }
+            Ok(task) => Some(Waited { id, task: Some(task), problem: None }),
             Err(error) => Some(Waited { id, task: None, problem: Some(error.problem().clone()) }),
         }
     }
 
-    async fn read(&self, id: TaskId) -> ApiResult<TaskInfo> {
+    async fn read(&self, id: TaskId) -> ApiResult<TaskView> {
         let read = |consistency| self.api.request(op::task(id, consistency), self.deadline_ms);
         if self.has_local_tasks
             && let Ok((task, _stale)) = read(Consistency::Stale).await
@@ -180,7 +182,7 @@ impl Reader {
         Ok(read(Consistency::Linearizable).await?.0)
     }
 
-    fn check(&self, task: TaskInfo) -> ApiResult<TaskInfo> {
+    fn check(&self, task: TaskView) -> ApiResult<TaskView> {
         let actual = &task.spec.namespace;
         if !self.access.allows(actual) {
             return Err(self
@@ -204,8 +206,11 @@ struct Wait {
     /// The tasks that may have ended.
     unread: Vec<TaskId>,
     unsent: VecDeque<Waited>,
+    /// Covers `unsent`.
+    share: Share,
     until: Instant,
     closing: Closing,
+    lost_packs: LostPackWatch,
 }
 
 impl Wait {
@@ -227,6 +232,7 @@ impl Wait {
         let running = running.unwrap_or_default();
 
         Ok(Self {
+            share: reader.account.empty_share(),
             reader,
             events,
             unread: ids.difference(&running).copied().collect(),
@@ -234,6 +240,7 @@ impl Wait {
             unsent: VecDeque::new(),
             until,
             closing: api.closing(),
+            lost_packs: LostPackWatch::new(),
         })
     }
 
@@ -242,6 +249,8 @@ impl Wait {
             if let Some(waited) = self.unsent.pop_front() {
                 return Some(waited);
             }
+
+            self.share.resize(0);
             if self.unread.is_empty() {
                 self.await_events().await?;
             } else {
@@ -251,7 +260,10 @@ impl Wait {
     }
 
     async fn read_some(&mut self) {
-        let ids = self.unread.split_off(self.unread.len().saturating_sub(READS_MAX));
+        let wanted = self.unread.len().min(READS_MAX);
+        let count = if self.share.try_resize(wanted * RECORD_BYTES_MAX) { wanted } else { 1 };
+        let ids = self.unread.split_off(self.unread.len() - count);
+
         let reader = &self.reader;
         let outcomes = join_all(ids.iter().map(|id| reader.outcome(*id))).await;
         for (id, outcome) in ids.into_iter().zip(outcomes) {
@@ -260,6 +272,10 @@ impl Wait {
                 None => _ = self.running.insert(id),
             }
         }
+
+        let tasks = self.unsent.iter().filter_map(|waited| waited.task.as_ref());
+        let values = tasks.flat_map(|task| task.result.iter().chain([&task.spec.input]));
+        self.share.resize(values.map(inline_bytes).sum());
     }
 
     /// Waits for an event, and takes all that are ready. Returns `None` if the wait is over.
@@ -273,6 +289,12 @@ impl Wait {
             () = self.closing.wait() => return None,
             () = tokio::time::sleep_until(self.until) => return None,
             item = self.events.next() => Some(item),
+            (id, error) = self.lost_packs.next(&*self.reader.api.node, &self.running) => {
+                let problem = Some(Problem::from(error));
+                self.running.remove(&id);
+                self.unsent.push_back(Waited { id, task: None, problem });
+                None
+            }
         };
         while let Some(item) = next {
             if let EventKind::Task { task, state, .. } = item?.ok()?.kind

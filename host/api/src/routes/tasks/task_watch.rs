@@ -4,18 +4,20 @@
 //! triggers a read. Each frame is a new linearizable read, so a lagging node cannot show an older
 //! state after a newer one. Lost events are harmless: the watch subscribes and reads again.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use quorate_types::http::TaskResponse;
 use quorate_types::problem::ProblemKind;
 use quorate_types::service::{Consistency, Source, op};
 use quorate_types::{Event, EventKind, RequestError, TaskId, TaskState};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::lost_packs::LostPackWatch;
 use crate::server::sse::{EventData, Events, Item, sse};
-use crate::server::wire::{OneTask, Shape, TaskBody};
 use crate::server::{ApiError, ApiResult, Closing, Input, Shared};
 
 /// Delay before retrying a read without a leader, or resubscribing after lost events.
@@ -38,20 +40,20 @@ const fn progress(attempts: u32, state: TaskState) -> Progress {
 struct Watcher {
     api: Shared,
     id: TaskId,
-    shape: Shape,
     deadline_ms: u64,
     source: Option<Box<dyn Source<Result<Event, RequestError>>>>,
     shown: Option<Progress>,
     closing: Closing,
+    lost_packs: LostPackWatch,
     _permit: OwnedSemaphorePermit,
 }
 
-pub(crate) async fn watch(input: &Input) -> ApiResult<Events<OneTask>> {
+pub(crate) async fn watch(input: &Input) -> ApiResult<Events<TaskResponse>> {
     Ok(sse(states(input).await?))
 }
 
 /// The task's current state and each change. Dropping a pending `next` loses nothing.
-pub(super) async fn states(input: &Input) -> ApiResult<BoxStream<'static, Item<OneTask>>> {
+pub(super) async fn states(input: &Input) -> ApiResult<BoxStream<'static, Item<TaskResponse>>> {
     let (api, id) = (&input.api, input.id()?);
     if let Some(last) = input.after::<String>()? {
         let detail = format!("the Last-Event-ID `{last}` is invalid: this stream has no event ids");
@@ -59,11 +61,11 @@ pub(super) async fn states(input: &Input) -> ApiResult<BoxStream<'static, Item<O
     }
     let mut watcher = Watcher {
         id,
-        shape: input.shape,
         deadline_ms: input.deadline(),
         source: None,
         shown: None,
         closing: api.closing(),
+        lost_packs: LostPackWatch::new(),
         _permit: api.stream_permit()?,
         api: Arc::clone(api),
     };
@@ -73,13 +75,13 @@ pub(super) async fn states(input: &Input) -> ApiResult<BoxStream<'static, Item<O
     Ok(futures::stream::unfold((Some(watcher), Some(first)), step).boxed())
 }
 
-impl EventData for OneTask {
+impl EventData for TaskResponse {
     const NAMES: &'static [&'static str] = &["task"];
 }
 
-type Step = (Option<Watcher>, Option<OneTask>);
+type Step = (Option<Watcher>, Option<TaskResponse>);
 
-async fn step((watcher, first): Step) -> Option<(Item<OneTask>, Step)> {
+async fn step((watcher, first): Step) -> Option<(Item<TaskResponse>, Step)> {
     let mut watcher = watcher?;
     let answer = match first {
         Some(first) => Ok(first),
@@ -97,10 +99,10 @@ async fn step((watcher, first): Step) -> Option<(Item<OneTask>, Step)> {
 }
 
 impl Watcher {
-    async fn read(&mut self) -> ApiResult<OneTask> {
+    async fn read(&mut self) -> ApiResult<TaskResponse> {
         let request = op::task(self.id, Consistency::Linearizable);
         let (task, stale) = self.api.request(request, self.deadline_ms).await?;
-        Ok(OneTask { task: TaskBody::new(task, self.shape), stale })
+        Ok(TaskResponse { task, stale })
     }
 
     async fn subscribe(&mut self) -> Box<dyn Source<Result<Event, RequestError>>> {
@@ -110,7 +112,8 @@ impl Watcher {
     }
 
     /// Returns the next state not yet sent, or `None` at shutdown.
-    async fn change(&mut self) -> Option<Result<OneTask, ApiError>> {
+    async fn change(&mut self) -> Option<Result<TaskResponse, ApiError>> {
+        let tasks = BTreeSet::from([self.id]);
         loop {
             let resubscribed = self.source.is_none();
             let mut source = match self.source.take() {
@@ -120,6 +123,9 @@ impl Watcher {
             if !resubscribed {
                 let event = tokio::select! {
                     event = source.next() => event,
+                    (_turn, error) = self.lost_packs.next(&*self.api.node, &tasks) => {
+                        return Some(Err(error.into()));
+                    }
                     () = self.closing.wait() => return None,
                 };
                 match event {

@@ -11,20 +11,23 @@ use quorate_types::agent::{AgentDetail, AgentStatus};
 use quorate_types::plugin::PluginRegistry;
 use quorate_types::policy_slot::SlotRequest;
 use quorate_types::progress::Progress;
+use quorate_types::queue::QueueRequest;
 use quorate_types::recovery::{TaskExplanation, TaskSelector, TasksChanged};
 use quorate_types::secret::SecretRequest;
-use quorate_types::service::{AgentFilter, Consistency, TaskFilter, WorkflowRequest};
-use quorate_types::task_info::{LeasedTask, TaskInfo, TaskInfoPage};
+use quorate_types::service::{
+    AgentFilter, Consistency, LinkPage, LinkQuery, LinkState, TaskFilter, TaskLinks,
+    WorkflowRequest,
+};
 use quorate_types::view::{
-    AgentView, CallSpec, Decision, GroupView, LeaseView, MemberView, NodeView, PolicyView,
-    RoutingHistory, Submitted,
+    AgentView, CallSpec, Decision, GroupView, LeaseGrant, LeaseView, MemberView, NodeView,
+    PolicyView, RoutingHistory, Submitted, TaskPage, TaskView,
 };
 use quorate_types::worker::{AttemptEnd, WorkerRequest};
 use quorate_types::workflow::{JournalPage, WorkflowFields};
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Digest, Event, EventKind, EventRevision, Faults, GroupId,
     Incarnation, Index, LoadSample, NodeId, Payload, PolicyEpoch, Reply, Request, RequestError,
-    ShardLayout, Submission, TaskDefinition, TaskId, TaskState, Term, Time, Token, cbor,
+    ShardLayout, Submission, TaskId, TaskSpec, TaskState, Term, Time, Token, cbor,
 };
 
 /// The reported lease term. Leases never expire here.
@@ -34,7 +37,7 @@ const TERM_MS: u64 = 5_000;
 const FETCHING: &str = "its component is being fetched";
 
 pub(crate) struct FakeState {
-    pub(crate) tasks: BTreeMap<TaskId, TaskInfo>,
+    pub(crate) tasks: BTreeMap<TaskId, TaskView>,
     pub(crate) agents: BTreeMap<AgentId, AgentView>,
     pub(crate) events: Vec<Event>,
     /// Events up to this index are compacted.
@@ -63,13 +66,17 @@ pub(crate) struct FakeState {
     pub(crate) holds_replies: bool,
     /// Whether a backup that includes blobs fails midway.
     pub(crate) backup_fails: bool,
+    /// The second and last chunk of a backup.
+    pub(crate) backup_rest: Bytes,
+    /// If set, subscriptions are idle until this changes. Otherwise they are refused.
+    pub(crate) term: Option<u64>,
     pub(crate) blobs: BTreeMap<Digest, Bytes>,
     pub(crate) ledger: Ledger,
     pub(crate) api_tokens: BTreeMap<Digest, TokenInfo>,
     /// The plugin registry, for the tests that need one.
     pub(crate) registry: Option<PluginRegistry>,
     pub(crate) call_tokens: BTreeMap<Digest, Arc<BTreeSet<String>>>,
-    /// The workflow of every task. Without one, the node is too old for workflows.
+    /// The workflow of every task. Without one, the node refuses requests about workflows.
     pub(crate) workflow: Option<(WorkflowFields, JournalPage)>,
     policies: BTreeMap<String, PolicyView>,
     keys: BTreeMap<(String, String), TaskId>,
@@ -98,6 +105,8 @@ impl Default for FakeState {
             barriers: Vec::new(),
             holds_replies: false,
             backup_fails: true,
+            backup_rest: Bytes::from_static(b" and shards"),
+            term: None,
             blobs: BTreeMap::new(),
             ledger: Ledger::new(&Faults::none()),
             api_tokens: BTreeMap::new(),
@@ -119,11 +128,17 @@ impl FakeState {
                 Ok(Reply::Submitted(batch.into_iter().map(|one| self.submit(one)).collect()))
             }
             Request::Task(id, consistency) => {
-                let task = self.task(id)?.clone();
+                let mut task = self.task(id)?.clone();
+                task.workflow = Some(self.workflow.clone().unwrap_or_default().0);
                 Ok(Reply::Task(Box::new(task), consistency == Consistency::Stale))
             }
-            Request::Tasks(filter, consistency) => {
-                self.list(&filter, consistency).map(Reply::Tasks)
+            Request::Queue(QueueRequest::Tasks(query, consistency))
+            | Request::Workflow(WorkflowRequest::Roots(query, consistency)) => {
+                let mut page = self.list(&query.filter, consistency)?;
+                for task in &mut page.tasks {
+                    task.workflow = Some(self.workflow.clone().unwrap_or_default().0);
+                }
+                Ok(Reply::Tasks(page))
             }
             Request::Explain(id, _) => {
                 let (history, recoveries) = (self.why(id)?, Vec::new());
@@ -177,6 +192,7 @@ impl FakeState {
             Request::Cluster => Ok(Reply::Cluster(vec![self.node()])),
             Request::Examine(_) => Ok(Reply::NodeFacts(Box::default())),
             Request::Policies(_) => Ok(Reply::Policies(self.policies.values().cloned().collect())),
+            Request::SlotPolicies(..) => Ok(Reply::SlotPolicies(Box::default())),
             Request::ApplyPolicy { slot, name, digest, .. } => self.apply(slot, name, digest),
             Request::Kv(requests) => Ok(self.kv(ShardCommand::Kv(requests))),
             Request::KvRead(reads, consistency) => {
@@ -214,16 +230,22 @@ impl FakeState {
                 Ok(reply)
             }
             // Each page has one task, so that a filter takes several requests.
-            Request::RemoveTasks(TaskSelector::Matching { namespace, state, from, .. }) => {
-                let matches = |task: &&TaskInfo| {
+            Request::Workflow(WorkflowRequest::Links(
+                LinkQuery::Removable(TaskSelector::Matching { namespace, state, from, .. }),
+                _consistency,
+            )) => {
+                let matches = |task: &&TaskView| {
                     task.spec.namespace == namespace && state.is_none_or(|of| of == task.state)
                 };
                 let later = self.tasks.range(from.unwrap_or_default()..).map(|(_id, task)| task);
                 let mut ids = later.filter(matches).map(|task| task.id);
                 let (first, next) = (ids.next(), ids.next());
-                self.tasks.retain(|id, _task| Some(*id) != first);
-                let tasks = first.into_iter().collect();
-                Ok(Reply::TasksChanged(TasksChanged { tasks, skipped: 0, next }))
+                let tasks = first.into_iter().map(childless).collect();
+                Ok(Reply::Links(LinkPage { tasks, namespace: Some(namespace), next }))
+            }
+            Request::Workflow(WorkflowRequest::RemoveSubtrees(tasks)) => {
+                self.tasks.retain(|id, _task| !tasks.contains(id));
+                Ok(Reply::TasksChanged(TasksChanged { tasks, skipped: 0, next: None }))
             }
             Request::As(_actor, request) => self.answer(*request),
             Request::ReadBarrier(_) => Ok(Reply::Done),
@@ -254,10 +276,9 @@ impl FakeState {
             }
             Request::AgentRouting(_) => Ok(Reply::AgentRouting(Default::default())),
             Request::Workflow(request) if self.workflow.is_some() => Ok(self.workflow(request)),
-            Request::Workflow(_) => Err(RequestError::Conflict(format!(
-                "a workflow {}",
-                quorate_types::feature_level::NEEDS_UPGRADE
-            ))),
+            Request::Workflow(_) => {
+                Err(RequestError::Conflict("this node has no workflows".to_owned()))
+            }
             _ => Err(RequestError::Conflict("this request is not supported here".to_owned())),
         }
     }
@@ -307,7 +328,7 @@ impl FakeState {
         self.events.push(Event { revision, kind });
     }
 
-    fn task(&mut self, id: TaskId) -> Result<&mut TaskInfo, RequestError> {
+    fn task(&mut self, id: TaskId) -> Result<&mut TaskView, RequestError> {
         self.tasks.get_mut(&id).ok_or_else(|| RequestError::NotFound(format!("task {id}")))
     }
 
@@ -336,7 +357,7 @@ impl FakeState {
             let scoped = (spec.namespace.clone(), key.clone());
             if let Some(id) = self.keys.get(&scoped) {
                 // The trace id is not part of a submission's identity.
-                let known = TaskDefinition { trace: spec.trace, ..self.tasks[id].spec.clone() };
+                let known = TaskSpec { trace: spec.trace, ..self.tasks[id].spec.clone() };
                 if known == spec {
                     return Ok(Submitted { id: *id, existed: true });
                 }
@@ -345,7 +366,7 @@ impl FakeState {
             self.keys.insert(scoped, TaskId::new(0, self.tasks.len() as u64 + 1));
         }
         let id = TaskId::new(0, self.tasks.len() as u64 + 1);
-        let task = TaskInfo {
+        let task = TaskView {
             id,
             spec,
             state: TaskState::Queued,
@@ -369,9 +390,8 @@ impl FakeState {
         &self,
         filter: &TaskFilter,
         consistency: Consistency,
-    ) -> Result<TaskInfoPage, RequestError> {
-        let mut page =
-            TaskInfoPage { stale: consistency == Consistency::Stale, ..TaskInfoPage::default() };
+    ) -> Result<TaskPage, RequestError> {
+        let mut page = TaskPage { stale: consistency == Consistency::Stale, ..TaskPage::default() };
         let after = filter.cursor.as_deref().map_or(Ok(0), str::parse::<u64>);
         let after = after.map_err(|error| RequestError::Invalid(format!("bad cursor: {error}")))?;
         for task in self.tasks.values().filter(|task| task.spec.namespace == filter.namespace) {
@@ -441,9 +461,9 @@ impl FakeState {
         agent: AgentId,
         incarnation: Incarnation,
         max: u32,
-    ) -> Result<Vec<LeasedTask>, RequestError> {
+    ) -> Result<Vec<LeaseGrant>, RequestError> {
         let has = self.live_agent(agent, incarnation)?.spec.capabilities.clone();
-        let wanted = |task: &&mut TaskInfo| {
+        let wanted = |task: &&mut TaskView| {
             task.state == TaskState::Queued && has.covers(&task.spec.capabilities.clone().into())
         };
         let mut grants = Vec::new();
@@ -461,7 +481,7 @@ impl FakeState {
                 attempt: task.attempts,
             };
             task.lease = Some(lease.clone());
-            grants.push(LeasedTask { lease, spec: task.spec.clone(), state: None, journal: None });
+            grants.push(LeaseGrant { lease, spec: task.spec.clone(), state: None, journal: None });
         }
         for grant in &grants {
             self.changed(grant.lease.task, None);
@@ -469,7 +489,7 @@ impl FakeState {
         Ok(grants)
     }
 
-    fn held(&mut self, id: TaskId, token: Token) -> Result<&mut TaskInfo, RequestError> {
+    fn held(&mut self, id: TaskId, token: Token) -> Result<&mut TaskView, RequestError> {
         let task = self.task(id)?;
         match &task.lease {
             Some(lease) if lease.token == token => Ok(task),
@@ -546,8 +566,8 @@ impl FakeState {
         NodeView {
             node: NodeId(1),
             groups: vec![group],
-            feature_level: 1,
-            knows_level: 1,
+            feature_level: 28,
+            knows_level: 28,
             policies: BTreeMap::from([("balancer".to_owned(), FETCHING.to_owned())]),
         }
     }
@@ -576,5 +596,17 @@ fn member() -> MemberView {
         api: None,
         status: "alive".to_owned(),
         incarnation: Incarnation(1),
+    }
+}
+
+const fn childless(id: TaskId) -> TaskLinks {
+    TaskLinks {
+        id,
+        state: LinkState::Finished,
+        parent: None,
+        ancestors: Vec::new(),
+        children: Vec::new(),
+        purged_children: Vec::new(),
+        is_partial: false,
     }
 }

@@ -17,7 +17,7 @@ use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
 use quorate_types::health::{ClusterEvent, ClusterEventKind};
 use quorate_types::kv::{Changes, KvOperation, KvWatch};
 use quorate_types::passthrough::{Headers, ResponseHead};
-use quorate_types::service::{BorrowedFuture, ReplyFuture, Source};
+use quorate_types::service::{BlobAccess, BorrowedFuture, Page, ReplyFuture, Source, Topic};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
     AgentId, Digest, Event, EventRevision, GroupId, Index, NodeId, NodeService, Payload,
@@ -123,7 +123,7 @@ impl NodeService for FakeNode {
             None => {
                 let fails = blobs && inside.backup_fails;
                 let lost = RequestError::Unavailable("the disk".to_owned());
-                let rest = if fails { Err(lost) } else { Ok(Bytes::from_static(b" and shards")) };
+                let rest = if fails { Err(lost) } else { Ok(inside.backup_rest.clone()) };
                 vec![Ok(Bytes::from_static(b"system")), rest]
             }
         };
@@ -152,6 +152,25 @@ impl NodeService for FakeNode {
                 None => toy.answer(request).await,
             }
         })
+    }
+
+    fn subscribe(
+        &self,
+        topic: Topic,
+        _deadline_ms: u64,
+    ) -> Box<dyn Source<Result<Page, RequestError>>> {
+        self.inside().others.push(format!("subscribe {topic:?}"));
+        if let Some(term) = self.inside().term {
+            let first = match topic {
+                Topic::Events(_) => Some(Page::Events(Vec::new())),
+                Topic::Queued { known: None, .. } => Some(Page::Queued(Vec::new())),
+                Topic::Queued { .. } | Topic::Output(..) | Topic::Signal { .. } => None,
+            };
+            return Box::new(IdleTopic { toy: self.clone(), term, first });
+        }
+
+        let refusal = RequestError::Conflict("this node has no subscriptions".to_owned());
+        Box::new(Chunks([Err(refusal)].into()))
     }
 
     fn call(&self, call: CallSpec) -> Box<dyn Source<Result<CallEvent, RequestError>>> {
@@ -198,6 +217,18 @@ impl NodeService for FakeNode {
         let digest = Digest::of(&content);
         self.inside().blobs.insert(digest, content);
         Box::pin(future::ready(Ok(digest)))
+    }
+
+    fn access_blobs(
+        &self,
+        namespaces: &std::collections::BTreeSet<String>,
+        access: BlobAccess,
+        _deadline_ms: u64,
+    ) -> ReplyFuture<Result<(), RequestError>> {
+        if matches!(access, BlobAccess::Upload(_)) {
+            self.inside().others.push(format!("upload in {namespaces:?}"));
+        }
+        Box::pin(future::ready(Ok(())))
     }
 
     fn blob_bytes(&self, digest: Digest) -> ReplyFuture<Result<u64, RequestError>> {
@@ -284,6 +315,24 @@ struct Script {
     toy: FakeNode,
     script: VecDeque<Result<CallEvent, RequestError>>,
     stays: bool,
+}
+
+struct IdleTopic {
+    toy: FakeNode,
+    term: u64,
+    first: Option<Page>,
+}
+
+impl Source<Result<Page, RequestError>> for IdleTopic {
+    fn next(&mut self) -> BorrowedFuture<'_, Option<Result<Page, RequestError>>> {
+        Box::pin(async {
+            if let Some(page) = self.first.take() {
+                return Some(Ok(page));
+            }
+            self.toy.until(|inside| inside.term != Some(self.term)).await;
+            Some(Err(RequestError::Unavailable("the leader changed".to_owned())))
+        })
+    }
 }
 
 struct Chunks<T>(VecDeque<T>);

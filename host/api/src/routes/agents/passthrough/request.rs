@@ -213,7 +213,11 @@ async fn read_body(
 
     // Without memory for the body, the policy sees its start. A slice would keep all of it.
     spec.body = held.unwrap_or_else(|| Bytes::copy_from_slice(&whole[..PREFIX_BYTES_MAX]));
-    let stored = tokio::time::timeout(Duration::from_millis(UPLOAD_MS), api.node.put_blob(whole));
+    let namespaces = [spec.namespace.clone()].into();
+    let stored = tokio::time::timeout(Duration::from_millis(UPLOAD_MS), async {
+        api.node.claim_blob(&namespaces, &whole, UPLOAD_MS).await?;
+        api.node.put_blob(whole.clone()).await
+    });
     let digest = stored.await.map_err(|_elapsed| timed_out())??;
     http.blob = Some((digest, size));
     Ok(())

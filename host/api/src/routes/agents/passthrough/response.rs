@@ -15,6 +15,7 @@ use quorate_types::view::CallEvent;
 use crate::routes::agents::calls::{Events, abort, add_headers};
 use crate::server::access::Access;
 use crate::server::connection::CallInProgress;
+use crate::server::response_body::Charged;
 use crate::server::{ApiError, ApiResult, Shared};
 
 /// Headers that a browser would apply to the node's whole origin, which the dashboard shares.
@@ -28,6 +29,10 @@ const ORIGIN_WIDE: [&str; 7] = [
     "strict-transport-security",
 ];
 
+/// The extension of a response with which the server says that it has not started the request.
+#[derive(Clone, Copy)]
+pub(super) struct Refused;
+
 /// Waits for the head, and returns a response that streams the body.
 pub(super) async fn relay(api: Shared, access: Access, events: Events, is_head: bool) -> ApiResult {
     let mut source = ResponseBody { api, access, events, bytes_left: None, has_ended: false };
@@ -39,6 +44,7 @@ pub(super) async fn relay(api: Shared, access: Access, events: Events, is_head: 
         return Err(ApiError::unexpected("the head of a response"));
     };
     let status = StatusCode::from_u16(head.status).unwrap_or(StatusCode::BAD_GATEWAY);
+    let is_refusal = head.is_refusal();
     let mut headers = passed_on(head.headers);
     add_headers(&mut headers, (agent, policy_epoch, attempts));
     source.bytes_left = take_length(&mut headers)?;
@@ -65,6 +71,10 @@ pub(super) async fn relay(api: Shared, access: Access, events: Events, is_head: 
     *response.status_mut() = status;
     *response.headers_mut() = headers;
     response.extensions_mut().insert(CallInProgress);
+    response.extensions_mut().insert(Charged);
+    if is_refusal {
+        response.extensions_mut().insert(Refused);
+    }
     Ok(response)
 }
 

@@ -10,8 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
 
 use quorate_types::access::TokenInfo;
-use quorate_types::doctor::{Diagnosis, FEATURE_LEVEL_DOCTOR, Finding, NodeFacts, StuckWork};
-use quorate_types::feature_level::FEATURE_LEVEL_RESTRICTIONS;
+use quorate_types::doctor::{Diagnosis, Finding, NodeFacts, StuckWork};
 use quorate_types::member::MemberDetail;
 use quorate_types::view::{GroupView, NodeView};
 use quorate_types::{GroupId, Index, NodeId, Time};
@@ -123,13 +122,10 @@ impl Facts {
     fn trusted_workers(&self) -> Option<Finding> {
         let workers = self.members.iter().filter(|it| it.role.is_worker()).map(|it| it.member.node);
         let trusted: Vec<_> = workers.filter(|node| !self.restricted.contains(node)).collect();
-        let first = trusted.first().filter(|_first| self.level() >= FEATURE_LEVEL_RESTRICTIONS)?;
+        let first = trusted.first()?;
         let summary = format!("worker nodes without a restriction: {}", list(&trusted));
         let cause = "anyone who controls such a node can act as an administrator";
-        let repair = format!(
-            "run `quorate member restrict {}` for each, and invite new ones with `--restricted`",
-            first.0
-        );
+        let repair = format!("run `quorate member restrict {}` for each", first.0);
         Some(Finding::new("worker-unrestricted", summary, cause, repair).notice_if(true))
     }
 
@@ -195,11 +191,7 @@ impl Facts {
     fn unexamined(&self) -> Option<String> {
         let members = self.members.iter().map(|it| it.member.node);
         let missing: Vec<_> = members.filter(|node| self.node(*node).is_none()).collect();
-        let reason = if self.level() < FEATURE_LEVEL_DOCTOR {
-            format!("the feature level is below {FEATURE_LEVEL_DOCTOR}")
-        } else {
-            format!("{} got no answer", self.own.node)
-        };
+        let reason = format!("{} got no answer", self.own.node);
         let subjects = "blobs, clocks, disks and certificates";
         (!missing.is_empty()).then(|| format!("{subjects} of {}: {reason}", list(&missing)))
     }

@@ -1,9 +1,8 @@
 //! The checks' rules at their edges. `tests/processes/doctor` causes the faults on real nodes.
 
 use quorate_types::access::{Role, TokenInfo};
-use quorate_types::doctor::{
-    BlobFacts, DiskSpace, FEATURE_LEVEL_DOCTOR, NodeFacts, StuckQueue, StuckWork,
-};
+use quorate_types::doctor::{BlobFacts, DiskSpace, NodeFacts, StuckQueue, StuckWork};
+use quorate_types::feature_level::FEATURE_LEVEL_SUPPORTED;
 use quorate_types::member::{MemberDetail, NodeRole};
 use quorate_types::queue::ScopedName;
 use quorate_types::view::{GroupView, MemberView, NodeView};
@@ -45,8 +44,8 @@ fn healthy(servers: u64) -> Facts {
             applied_index: Index(9),
             state_digest: Digest::default(),
         }],
-        feature_level: FEATURE_LEVEL_DOCTOR,
-        knows_level: FEATURE_LEVEL_DOCTOR,
+        feature_level: FEATURE_LEVEL_SUPPORTED,
+        knows_level: FEATURE_LEVEL_SUPPORTED,
         policies: Default::default(),
     };
     Facts {
@@ -147,19 +146,15 @@ fn repair_quotes_names_for_the_shell() {
 }
 
 #[test]
-fn worker_without_a_restriction_is_a_notice_once_it_can_have_one() {
-    let found = |level, is_restricted: bool| {
+fn worker_without_a_restriction_is_a_notice() {
+    let found = |is_restricted: bool| {
         checks(|facts| {
-            facts
-                .views
-                .iter_mut()
-                .for_each(|it| (it.feature_level, it.knows_level) = (level, level));
             facts.members[2].role = NodeRole::Worker;
             facts.restricted.extend(is_restricted.then_some(NodeId(3)));
         })
         .contains("worker-unrestricted")
     };
-    assert_eq!([found(23, false), found(23, true), found(22, false)], [true, false, false]);
+    assert_eq!([found(false), found(true)], [true, false]);
 }
 
 #[test]

@@ -20,7 +20,7 @@ pub(super) fn check(facts: &Facts) -> impl Iterator<Item = Finding> {
 pub(super) fn unchecked(facts: &Facts) -> Option<String> {
     let is_unchecked = |node: &NodeId| facts.node(*node).is_some_and(|it| it.blobs.is_none());
     let nodes: Vec<_> = servers(facts).filter(is_unchecked).collect();
-    let reason = "the server has just started, or runs an older release";
+    let reason = "the server has just started";
     (!nodes.is_empty()).then(|| format!("blobs of {}: {reason}", list(&nodes)))
 }
 

@@ -1,8 +1,8 @@
 //! Checks of queues, deployments, rollouts and policies.
 
 use quorate_types::doctor::{
-    Evictions, Finding, FullStore, PausedRuns, ReachedLimit, SLOT_LOADING, StuckDeployment,
-    StuckQueue, StuckRollout, StuckWork,
+    Evictions, Finding, FullStore, KeptTranscripts, PausedRuns, ReachedLimit, SLOT_LOADING,
+    StuckDeployment, StuckQueue, StuckRollout, StuckWork,
 };
 use quorate_types::queue::ScopedName;
 use quorate_types::task::NAMESPACE_DEFAULT;
@@ -15,8 +15,11 @@ pub(super) fn check(work: &StuckWork) -> impl Iterator<Item = Finding> {
     queues
         .chain(work.full.iter().map(limit))
         .chain(work.stores.iter().map(store))
+        .chain(work.transcripts.iter().map(transcripts))
+        .chain(work.uneven_quotas.iter().map(uneven_quota))
         .chain(work.paused.iter().map(paused))
         .chain(work.paused_runs.iter().map(paused_runs))
+        .chain(work.dead_letters.iter().map(dead_letters))
         .chain(work.deployments.iter().map(deployment))
         .chain(work.rollouts.iter().map(rollout))
         .chain(work.evictions.iter().map(evictions))
@@ -40,6 +43,16 @@ fn namespace_flag(id: &ScopedName) -> String {
 
 fn title(id: &ScopedName) -> String {
     format!("`{}` in namespace `{}`", id.name, id.namespace)
+}
+
+fn uneven_quota((quota, reason): &(ScopedName, String)) -> Finding {
+    let summary = format!("quota {} can be exceeded", title(quota));
+    let repair = format!(
+        "change it with `quorate quota set {}{}`",
+        word(&quota.name),
+        namespace_flag(quota)
+    );
+    Finding::new("quota-uneven", summary, reason, repair).notice_if(true)
 }
 
 fn unserved(StuckQueue { queue, task, reason, .. }: &StuckQueue) -> Finding {
@@ -92,6 +105,24 @@ fn store(full: &FullStore) -> Finding {
     Finding::new("store-nearly-full", summary, cause, repair).notice_if(*is_cap)
 }
 
+fn transcripts(KeptTranscripts { namespace, bytes, largest }: &KeptTranscripts) -> Finding {
+    let summary =
+        format!("the sessions of namespace `{namespace}` keep {} MiB of events", bytes >> 20);
+    let mut cause = "events last as long as their session, unless it has a retention".to_owned();
+    let mut target = "CAPABILITY NAME".to_owned();
+    if let Some((session, bytes)) = largest {
+        cause = format!("{cause}; session `{session}` has {} MiB", bytes >> 20);
+        target = format!("{} {}", word(session.capability()), word(session.name()));
+    }
+
+    let flag = namespace_flag(&ScopedName::new(namespace, ""));
+    let repair = format!(
+        "to free the space, run `quorate session set {target} --event-retention 30d{flag}` or \
+         `quorate session rm {target}{flag}`"
+    );
+    Finding::new("events-kept", summary, cause, repair).notice_if(true)
+}
+
 fn paused(queue: &ScopedName) -> Finding {
     let summary = format!("queue {} is paused, and has waiting tasks", title(queue));
     let repair =
@@ -104,10 +135,22 @@ fn paused_runs(PausedRuns { namespace, count, task, reason }: &PausedRuns) -> Fi
     let summary = format!("namespace `{namespace}` has {count} paused {runs}");
     let flag = namespace_flag(&ScopedName::new(namespace, ""));
     let repair = format!(
-        "run `quorate task why {task}` and repair the cause; then start a worker of another \
-         version, or run `quorate task retry --paused{flag}`"
+        "run `quorate task why {task}`, which names the ways forward; a deploy of a fix resumes \
+         the runs, but an outage or a failed child needs `quorate task retry --paused{flag}`"
     );
     Finding::new("runs-paused", summary, reason, repair)
+}
+
+fn dead_letters((namespace, count): &(String, u64)) -> Finding {
+    let letters = if *count == 1 { "dead letter" } else { "dead letters" };
+    let summary = format!("namespace `{namespace}` has {count} {letters}");
+    let cause = "a dead letter without a retention stays until it is retried or removed";
+    let filter = format!("--state dead-letter{}", namespace_flag(&ScopedName::new(namespace, "")));
+    let repair = format!(
+        "list them with `quorate task ls {filter}`, and then run `quorate task retry {filter}` or \
+         `quorate task rm {filter}`"
+    );
+    Finding::new("dead-letters", summary, cause, repair).notice_if(true)
 }
 
 fn deployment(stuck: &StuckDeployment) -> Finding {
@@ -154,10 +197,10 @@ fn evictions(Evictions { tasks, namespace, from_archive, last: _ }: &Evictions) 
         )
     } else {
         (
-            "a shard has too many finished tasks in memory, such as dead letters, or completed \
-             tasks that a full disk keeps from being archived",
+            "a shard has too many finished tasks in memory, such as cancelled ones, or completed \
+             ones that a full disk keeps from being archived",
             format!(
-                "remove dead letters with `quorate task rm --state dead-letter{flag}`, or free disk space"
+                "remove some with `quorate task rm --state cancelled{flag}`, or free disk space"
             ),
         )
     };
