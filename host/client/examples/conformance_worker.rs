@@ -1,18 +1,20 @@
 //! The Rust worker of the conformance suite. Its functions obey the steps that
 //! `host/clients/conformance/trial.py` describes.
 
+#[path = "conformance/workflows.rs"]
+mod workflows;
+
 use std::error::Error;
 use std::os::unix::process::ExitStatusExt as _;
-use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
-use std::{env, fmt, io, panic, thread};
+use std::{env, fmt, hint, io, panic, thread};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use futures::future::{Either, select};
 use quorate_client::{
-    CallRequest, Client, ClientOptions, Job, JobError, LeaseOptions, OutputEvent, Worker,
+    CallRequest, Client, ClientOptions, Job, JobError, LeaseOptions, LockGuard, OnFailure,
+    OutputEvent, Worker,
 };
 use quorate_types::kv::{KvEvent, KvWatch, WatchTarget};
 use quorate_types::text::error_chain;
@@ -24,6 +26,7 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
+use workflows::{RELEASE, Workflows};
 
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// Short enough for keepalives to be sent during a case.
@@ -36,7 +39,9 @@ struct Settings {
     name: String,
     control: u16,
     concurrency: u32,
-    drain_ms: u64,
+    drain_ms: Option<u64>,
+    change: Option<String>,
+    option: Option<String>,
 }
 
 /// An error that panics when it is displayed.
@@ -79,9 +84,13 @@ impl Control {
         Ok(())
     }
 
-    async fn follow(&mut self, argument: Value) -> Result<(), AnyError> {
+    async fn follow(&mut self, argument: Value, handles_restarts: bool) -> Result<(), AnyError> {
         let (urls, task): (String, TaskId) = from_value(argument)?;
         let mut output = connect(&urls, TIMEOUT)?.follow(task).await?;
+        if handles_restarts {
+            output = output.with_restarts();
+        }
+
         while let Some(event) = output.next().await {
             let event = event?;
             if let OutputEvent::Chunk { attempt, offset, data } = &event {
@@ -115,6 +124,16 @@ impl Control {
         Ok(json!({ "lost": lock.lease().lost().now_or_never().is_some() }))
     }
 
+    async fn hold_briefly(&mut self, argument: Value) -> Result<Value, JobError> {
+        let ttl = Duration::from_secs_f64(from_value(argument)?);
+        let lock = lock_account(ttl).await?;
+        self.say(Value::Null).await?;
+
+        self.next().await?;
+        lock.release().await?;
+        Ok(Value::Null)
+    }
+
     async fn read_progress(&mut self, argument: Value) -> Result<(), AnyError> {
         let (urls, task, seconds): (String, TaskId, f64) = from_value(argument)?;
         let client = connect(&urls, Duration::from_secs_f64(seconds))?;
@@ -130,6 +149,29 @@ fn connect(urls: &str, timeout: Duration) -> Result<Client, AnyError> {
     let options = ClientOptions::new(urls.split(',').map(str::to_owned), None);
     let token = env::var("QUORATE_TOKEN").ok();
     Ok(Client::new(ClientOptions { token, timeout, ..options })?)
+}
+
+async fn lock_account(ttl: Duration) -> Result<LockGuard, JobError> {
+    let client = connect(&env::var("QUORATE_URL")?, TIMEOUT)
+        .map_err(|error| JobError::permanent(error_chain(&*error)))?;
+    let session = client.connect_stream().await?;
+    Ok(session.lock(&env::var("QUORATE_NAMESPACE")?, "account", ttl).await?)
+}
+
+async fn wait(argument: Value) -> Result<(), AnyError> {
+    let (urls, task): (String, TaskId) = from_value(argument)?;
+    connect(&urls, TIMEOUT)?.wait(task).await?;
+    Ok(())
+}
+
+async fn cancel(argument: Value) -> Result<(), AnyError> {
+    let (urls, task, grace): (String, TaskId, Option<u64>) = from_value(argument)?;
+    let client = connect(&urls, TIMEOUT)?;
+    match grace {
+        Some(seconds) => client.cancel_within(task, Duration::from_secs(seconds)).await?,
+        None => client.cancel(task).await?,
+    }
+    Ok(())
 }
 
 fn value(job: &Job, argument: Value) -> Result<Bytes, JobError> {
@@ -167,6 +209,7 @@ async fn obey(settings: Settings, job: Job, step_name: Option<String>) -> Result
     let facts = json!({
         "id": job.id, "attempt": job.attempt, "labels": job.labels, "swarm": job.swarm,
         "worker": settings.name, "is_task": job.token.is_some(), "step": step_name,
+        "release": hint::black_box(RELEASE),
     });
     control.say(facts).await?;
     loop {
@@ -214,71 +257,16 @@ async fn obey(settings: Settings, job: Job, step_name: Option<String>) -> Result
             "hold" => {
                 control.hold().await.map_err(|error| JobError::permanent(error_chain(&*error)))?
             }
+            "lock" => control.hold_briefly(argument).await?,
+            "wait" => end_of(wait(argument).await),
+            "cancel" => end_of(cancel(argument).await),
             "stream" => end_of(control.stream(argument).await),
-            "follow" => end_of(control.follow(argument).await),
+            "follow" => end_of(control.follow(argument, false).await),
+            "follow-restarts" => end_of(control.follow(argument, true).await),
             "read-progress" => end_of(control.read_progress(argument).await),
             _ => return Err(JobError::permanent(format!("unknown step: {step}"))),
         };
         control.say(answer).await?;
-    }
-}
-
-async fn directed_step(settings: &Settings, job: &Job, name: &str) -> Result<(), JobError> {
-    let directed = obey(settings.clone(), job.clone(), Some(name.to_owned()));
-    job.step(name, move || async move { directed.await.map(drop) }).await
-}
-
-async fn race(settings: &Settings, job: &Job) -> Result<&'static str, JobError> {
-    let winner = {
-        let approve = pin!(job.signal("approve"));
-        let reject = pin!(job.signal("reject"));
-        match select(approve, reject).await {
-            Either::Left((signal, _loser)) => signal.map(|_value| "approve")?,
-            Either::Right((signal, _loser)) => signal.map(|_value| "reject")?,
-        }
-    };
-
-    directed_step(settings, job, &format!("on-{winner}")).await?;
-    job.signal("close").await?;
-    Ok(winner)
-}
-
-async fn skip(settings: &Settings, job: &Job) -> Result<&'static str, JobError> {
-    tokio::select! {
-        ended = directed_step(settings, job, "slow") => ended?,
-        signal = job.signal("skip") => drop(signal?),
-    }
-    directed_step(settings, job, "next").await?;
-    Ok("done")
-}
-
-async fn charge_and_ship(settings: &Settings, job: &Job) -> Result<&'static str, JobError> {
-    directed_step(settings, job, "charge").await?;
-    job.spawn("ship", "plain", "")?.await?;
-    Ok("done")
-}
-
-async fn order(settings: &Settings, job: &Job) -> Result<&'static str, JobError> {
-    let ended = charge_and_ship(settings, job).await;
-    if ended.as_ref().is_err_and(JobError::is_cancelled) {
-        directed_step(settings, job, "refund").await?;
-    }
-    ended
-}
-
-async fn upload(settings: &Settings, job: &Job) -> Result<&'static str, JobError> {
-    let uploaded = directed_step(settings, job, "upload").await;
-    directed_step(settings, job, "tidy").await?;
-    uploaded.map(|()| "done")
-}
-
-async fn workflow(settings: Settings, job: Job) -> Result<&'static str, JobError> {
-    match job.text()? {
-        "race" => race(&settings, &job).await,
-        "skip" => skip(&settings, &job).await,
-        "order" => order(&settings, &job).await,
-        "upload" => upload(&settings, &job).await,
-        other => Err(JobError::permanent(format!("unknown workflow: {other}"))),
     }
 }
 
@@ -289,14 +277,50 @@ async fn run() -> Result<(), AnyError> {
         .name(settings.name.clone())
         .namespace(env::var("QUORATE_NAMESPACE")?)
         .concurrency(settings.concurrency)
-        .swarm("all")
-        .drain_timeout(Duration::from_millis(settings.drain_ms));
-    for capability in ["plain", "generator"] {
-        let settings = settings.clone();
-        worker = worker.task(capability, move |job: Job| obey(settings.clone(), job, None));
+        .swarm("all");
+    if let Some(drain_ms) = settings.drain_ms {
+        worker = worker.drain_timeout(Duration::from_millis(drain_ms));
     }
-    worker = worker.task("workflow", move |job: Job| workflow(settings.clone(), job));
-    Ok(worker.run().await?)
+    if settings.option.as_deref() == Some("fail") {
+        worker = worker.on_failure(OnFailure::Fail);
+    }
+    Ok(with_handlers(worker, &settings).run().await?)
+}
+
+fn with_handlers(worker: Worker, settings: &Settings) -> Worker {
+    let plain = {
+        let settings = settings.clone();
+        move |job: Job| obey(settings.clone(), job, None)
+    };
+    let worker = worker.task("plain", plain.clone());
+    if settings.option.as_deref() == Some("one-handler") {
+        return worker;
+    }
+
+    let workflow = {
+        let settings = settings.clone();
+        move |job: Job| {
+            let name = String::from_utf8_lossy(&job.data).into_owned();
+            Workflows { settings: settings.clone(), job }.run(name)
+        }
+    };
+    let turn = {
+        let settings = settings.clone();
+        move |job: Job, message: String| {
+            let workflows = Workflows { settings: settings.clone(), job };
+            async move {
+                workflows.job.emit(&message)?;
+                workflows.run(message).await
+            }
+        }
+    };
+
+    let worker = worker.task("generator", plain).session("turn", turn);
+    if settings.option.as_deref() == Some("lenient") {
+        worker.lenient_task("workflow", workflow)
+    } else {
+        worker.task("workflow", workflow)
+    }
 }
 
 #[tokio::main(worker_threads = 2)]

@@ -1,16 +1,20 @@
 //! Interprets the random workflows of `host/clients/replay` with the combinators of `futures`.
 
+use std::hint::black_box;
 use std::io::Write as _;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all, select_all, try_join_all};
+use futures::{FutureExt as _, TryFutureExt as _};
 use quorate_client::{
     Client, ClientOptions, Job, JobError, OnFailure, StepOptions, Worker, WorkflowFailure,
 };
 use serde::Deserialize;
 use serde_json::json;
+
+/// `releases.py` edits this in a copy of the binary.
+static RELEASE: &str = "release-a";
 
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -62,6 +66,10 @@ struct Interpreter {
 type Ended = Result<(), JobError>;
 
 impl Node {
+    const fn input(&self) -> &'static str {
+        if self.flag { "fail" } else { "pass" }
+    }
+
     fn name(&self, prefix: &str, counter: &AtomicU32) -> String {
         if self.name.is_empty() {
             format!("{prefix}{}", counter.fetch_add(1, Ordering::Relaxed))
@@ -94,25 +102,60 @@ impl Interpreter {
 
     async fn leaf(&self, node: &Node, is_undoing: bool) -> Ended {
         let name = self.ask(node, is_undoing);
-        let outcome = self.perform(node, &name).await;
+        let outcome = self.await_leaf(node, &name).await;
+        let is_child = matches!(node.op, Op::Child);
+        let shown = outcome.map(|value| if is_child { format!("{name}{value}") } else { value });
+        self.observe(&node.id.to_string(), &name, shown)
+    }
 
-        let (kind, what) = match outcome.as_ref().map_err(JobError::workflow_failure) {
-            Ok(value) => ("see", value.as_str()),
-            Err(Some(WorkflowFailure::Step { message, .. })) => ("fail", message.as_str()),
-            Err(Some(WorkflowFailure::Cancelled)) => ("cancel", ""),
-            Err(Some(_child)) => ("see", "failed"),
-            Err(None) => return outcome.map(drop),
+    /// Waits for all of a node's leaves, or for the first, and logs one outcome for them.
+    async fn join(&self, node: &Node, is_undoing: bool) -> Ended {
+        let names: Vec<_> = node.parts.iter().map(|part| self.ask(part, is_undoing)).collect();
+        let is_race = matches!(node.op, Op::First);
+        let leaves = node.parts.iter().zip(&names).map(|(part, name)| {
+            let is_named = is_race || matches!(part.op, Op::Child);
+            let shown = move |value| if is_named { format!("{name}{value}") } else { value };
+            self.await_leaf(part, name).map_ok(shown).boxed()
+        });
+
+        let outcome = if is_race {
+            select_all(leaves).await.0
+        } else {
+            let mut outcomes = join_all(leaves).await;
+            outcomes.sort_by_key(|one| !one.as_ref().is_err_and(JobError::is_cancelled));
+            outcomes.into_iter().collect::<Result<Vec<_>, _>>().map(|values| values.join(","))
         };
-        self.log(kind, &name, &format!("{} {what}", node.id));
+        self.observe("*", &names.join("+"), outcome)
+    }
+
+    /// Logs an outcome as the other interpreters do, which may have begun the run.
+    fn observe(&self, id: &str, name: &str, outcome: Result<String, JobError>) -> Ended {
+        match outcome.as_ref().map_err(JobError::workflow_failure) {
+            Ok(value) => self.log("see", name, &format!("{id} {value}")),
+            Err(Some(WorkflowFailure::Step { message, .. })) => {
+                // Python and TypeScript put the error's class before the stamp.
+                let stamp = message.rsplit(' ').next().unwrap_or_default();
+                self.log("fail", name, &format!("{id} {stamp}"));
+            }
+            Err(Some(WorkflowFailure::Cancelled)) => self.log("cancel", name, id),
+            Err(Some(_child)) => self.log("see", name, &format!("{id} failed")),
+            Err(None) => {}
+        }
+        outcome.map(drop)
+    }
+
+    /// Performs a leaf, and logs what an interruption tells it.
+    async fn await_leaf(&self, node: &Node, name: &str) -> Result<String, JobError> {
+        let outcome = self.perform(node, name).await;
 
         if let Err(stop) = &outcome
             && stop.is_cancelled()
             && self.job.session().is_some()
         {
-            self.log("kept", &name, &stop.events::<String>()?.join(","));
-            self.log("doubt", &name, &stop.in_doubt().join(","));
+            self.log("kept", name, &stop.events::<String>()?.join(","));
+            self.log("doubt", name, &stop.in_doubt().join(","));
         }
-        outcome.map(drop)
+        outcome
     }
 
     async fn stream(&self, node: &Node, name: &str) -> Result<String, JobError> {
@@ -151,12 +194,10 @@ impl Interpreter {
     async fn perform(&self, node: &Node, name: &str) -> Result<String, JobError> {
         let job = &self.job;
         let duration = Duration::from_millis(node.amount);
-        let input = if node.flag { "fail" } else { "pass" };
         Ok(match node.op {
             Op::Signal => job.signal(name).await?.text()?.to_owned(),
             Op::Sleep => job.sleep(name, duration).await.map(|()| String::new())?,
-            Op::Child => job.spawn(name, "leaf", input)?.await?.text()?.to_owned(),
-            Op::Spawn => job.spawn(name, "leaf", input).map(|_child| String::new())?,
+            Op::Child => job.spawn(name, "leaf", node.input())?.await?.text()?.to_owned(),
             Op::Patched => job.patched("patch").await?.to_string(),
             Op::Stream => {
                 let options = StepOptions::default().interruptible();
@@ -186,13 +227,15 @@ impl Interpreter {
     async fn evaluate(&self, node: &Node, is_undoing: bool) -> Ended {
         let parts = || node.parts.iter().map(|part| self.run(part, is_undoing)).collect::<Vec<_>>();
         match node.op {
-            Op::Step
-            | Op::Stream
-            | Op::Signal
-            | Op::Sleep
-            | Op::Child
-            | Op::Spawn
-            | Op::Patched => self.leaf(node, is_undoing).await,
+            Op::Step | Op::Stream | Op::Signal | Op::Sleep | Op::Child | Op::Patched => {
+                self.leaf(node, is_undoing).await
+            }
+            Op::Spawn => {
+                let name = self.ask(node, is_undoing);
+                let _child = self.job.spawn(&name, "leaf", node.input())?;
+                self.log("forget", &name, "");
+                Ok(())
+            }
             Op::Emit => self.emit(node),
             Op::Save => self.save(node).await,
             Op::Bug => Err(JobError::retryable("drawn bug")),
@@ -202,12 +245,13 @@ impl Interpreter {
                 }
                 Ok(())
             }
-            Op::Parallel | Op::All if node.flag => try_join_all(parts()).await.map(drop),
-            Op::Parallel | Op::All => {
+            Op::Parallel if node.flag => try_join_all(parts()).await.map(drop),
+            Op::Parallel => {
                 let errors = join_all(parts()).await.into_iter().filter_map(Result::err);
                 errors.max_by_key(JobError::is_cancelled).map_or(Ok(()), Err)
             }
-            Op::Race | Op::First => select_all(parts()).await.0,
+            Op::Race => select_all(parts()).await.0,
+            Op::All | Op::First => self.join(node, is_undoing).await,
             Op::Try => match self.run(&node.parts[0], is_undoing).await {
                 Err(error) if error.workflow_failure().is_some() && !error.is_cancelled() => {
                     self.run(&node.parts[1], is_undoing).await
@@ -234,14 +278,10 @@ async fn program(job: Job) -> Result<&'static str, JobError> {
 /// Runs the one of the message's programs that this deploy has.
 async fn turn(job: Job, programs: Vec<Node>, deploy: usize) -> Result<&'static str, JobError> {
     let interpreter = Interpreter::new(job);
-    interpreter.log("begin", "", &deploy.to_string());
+    interpreter.log("begin", black_box(RELEASE), &deploy.to_string());
     interpreter.run(&programs[deploy], false).await?;
     interpreter.log("end", "", "");
     Ok("done")
-}
-
-fn setting(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 async fn leaf(job: Job) -> Result<&'static str, JobError> {
@@ -258,14 +298,18 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .concurrency(64)
         .task("program", program)
         .task("leaf", leaf);
-    if let Some(version) = setting("REPLAY_VERSION") {
-        worker = worker.version(version);
+    // Only tests/releases sets this, for the runs that a released client suspends with its options.
+    if let Ok(version) = std::env::var("REPLAY_VERSION") {
+        worker = worker.version(version).on_failure(OnFailure::Pause);
     }
-    if let Some(deploy) = setting("REPLAY_DEPLOY") {
+    if let Ok(deploy) = std::env::var("REPLAY_DEPLOY") {
         let deploy: usize = deploy.parse()?;
-        let serve = move |job: Job, programs: Vec<Node>| turn(job, programs, deploy);
-        worker = worker.session("strict", serve).session("pausing", serve);
-        worker = worker.on_failure_of("pausing", OnFailure::Pause);
+        worker = worker
+            .session("turn", move |job: Job, programs: Vec<Node>| turn(job, programs, deploy));
+        worker = worker.task("changing", move |job: Job| async move {
+            let programs = job.json()?;
+            turn(job, programs, deploy).await
+        });
     }
     Ok(worker.run().await?)
 }

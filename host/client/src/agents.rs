@@ -7,11 +7,9 @@ mod secrets;
 pub(crate) mod swarms;
 
 use quorate_types::AgentId;
-use quorate_types::agent::{AgentDetail, AgentStatus, Promoted};
+use quorate_types::agent::{AgentDetail, Promoted};
 use quorate_types::http::{AgentInfo, AgentResponse, Register, Registered};
 use quorate_types::query::Consistency;
-use quorate_types::routing::AgentRouting;
-use quorate_types::view::AgentView;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -20,18 +18,9 @@ use crate::error::ClientError;
 use crate::http::retry::HttpRequest;
 use crate::tasks::consistency_name;
 
-/// An entry of the agent list. Older nodes report no status, and list an agent as if it were up.
-#[derive(Deserialize)]
-#[serde(untagged)]
-#[expect(clippy::large_enum_variant, reason = "current nodes send only the large one")]
-enum Listed {
-    Info(AgentInfo),
-    Plain(AgentView),
-}
-
 #[derive(Deserialize)]
 struct Listing {
-    agents: Vec<Listed>,
+    agents: Vec<AgentInfo>,
 }
 
 impl Client {
@@ -52,23 +41,7 @@ impl Client {
         consistency: Consistency,
     ) -> Result<Vec<AgentInfo>, ClientError> {
         let listing: Listing = self.send(list_request(capabilities, consistency)).await?;
-        let info = |listed| match listed {
-            Listed::Info(info) => info,
-            Listed::Plain(agent) => {
-                let detail = AgentDetail {
-                    agent,
-                    status: AgentStatus::Up,
-                    last_seen: None,
-                    standby_for: None,
-                    role: None,
-                    keys: None,
-                    reason: None,
-                    options: Default::default(),
-                };
-                AgentInfo::new(detail, AgentRouting::default())
-            }
-        };
-        Ok(listing.agents.into_iter().map(info).collect())
+        Ok(listing.agents)
     }
 
     /// Reads one agent and its status.

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quorate_types::limits::SUBMIT_BATCH_MAX;
+use quorate_types::parse::is_loopback;
 use quorate_types::view::Submitted;
 use quorate_types::{TraceId, parse};
 use reqwest::Url;
@@ -78,9 +79,9 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// Creates a client, which connects on first use. A URL without a scheme is plain HTTP. For
-    /// HTTPS, the client trusts the PEM file that QUORATE_CA_CERT names, or else the system's root
-    /// certificates.
+    /// Creates a client, which connects on first use. A URL without a scheme is HTTPS, except on
+    /// loopback. For HTTPS, the client trusts the PEM file that QUORATE_CA_CERT names, or else the
+    /// system's root certificates.
     ///
     /// ```no_run
     /// # async fn run() -> Result<(), quorate_client::ClientError> {
@@ -96,7 +97,7 @@ impl Client {
 
     /// Creates a client whose token and CA are in files, which may be replaced while it runs. The
     /// defaults are QUORATE_TOKEN_FILE and QUORATE_CA_CERT, and a token in `options` takes
-    /// precedence. With a `ca_file`, a URL without a scheme is HTTPS.
+    /// precedence. With a `ca_file`, a URL without a scheme is HTTPS on loopback too.
     ///
     /// If credentials that have worked are refused, workers and streams wait two minutes for new
     /// files, and other requests for their timeout.
@@ -153,7 +154,7 @@ impl Client {
         let is_local = self.0.nodes.iter().any(is_loopback);
         let members = self.members().await?;
         let urls =
-            members.iter().filter_map(|member| parse_node_url(member.api.as_ref()?, scheme).ok());
+            members.iter().filter_map(|member| parse_node_url(member.api.as_ref()?, has_tls).ok());
         Ok(urls.filter(|url| url.scheme() == scheme && (is_local || !is_loopback(url))).collect())
     }
 
@@ -165,7 +166,7 @@ impl Client {
         mut ca: Setting,
         timeout: Duration,
     ) -> Result<Self, ClientError> {
-        let nodes = parse_node_urls(urls, if ca.text.is_some() { "https" } else { "http" })?;
+        let nodes = parse_node_urls(urls, ca.text.is_some())?;
         let has_tls = nodes.iter().any(|url| url.scheme() == "https");
         if has_tls && ca.text.is_none() {
             ca = Setting::from_variable(CA_VARIABLE)?;
@@ -221,26 +222,21 @@ impl Client {
     }
 }
 
-fn parse_node_urls(texts: &[String], scheme: &str) -> Result<Vec<Url>, ClientError> {
+fn parse_node_urls(texts: &[String], has_tls: bool) -> Result<Vec<Url>, ClientError> {
     if texts.is_empty() {
         return Err(ClientError::Address(String::new()));
     }
-    texts.iter().map(|text| parse_node_url(text, scheme)).collect()
+    texts.iter().map(|text| parse_node_url(text, has_tls)).collect()
 }
 
-/// Parses a node's URL, which gets `scheme` if it names none.
-fn parse_node_url(text: &str, scheme: &str) -> Result<Url, ClientError> {
+/// Parses a node's URL. With `has_tls`, one without a scheme is HTTPS on loopback too.
+fn parse_node_url(text: &str, has_tls: bool) -> Result<Url, ClientError> {
     let invalid = || ClientError::Address(text.to_owned());
     let mut url = parse::url(text).ok().filter(|url| url.path() == "/").ok_or_else(invalid)?;
-    if !text.contains("://") {
-        url.set_scheme(scheme).map_err(|()| invalid())?;
+    if has_tls && !text.contains("://") {
+        url.set_scheme("https").map_err(|()| invalid())?;
     }
     Ok(url)
-}
-
-fn is_loopback(url: &Url) -> bool {
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
 }
 
 #[cfg(test)]
@@ -256,6 +252,18 @@ mod tests {
         for other in ["ftp://node:1", "http://node/v1", "node:port", ""] {
             let error = client(other).expect_err("invalid URL");
             assert!(matches!(&error, ClientError::Address(text) if text == other), "{error}");
+        }
+    }
+
+    #[test]
+    fn node_url_without_a_scheme_is_https_off_loopback() {
+        for (text, has_tls, expected) in [
+            ("node-1:7400", false, "https://node-1:7400/"),
+            ("localhost:7400", false, "http://localhost:7400/"),
+            ("localhost:7400", true, "https://localhost:7400/"),
+            ("http://node-1:7400", true, "http://node-1:7400/"),
+        ] {
+            assert_eq!(parse_node_url(text, has_tls).expect("valid").as_str(), expected);
         }
     }
 

@@ -21,11 +21,11 @@ use quorate_types::agent_log::AgentLogs;
 use quorate_types::http::{
     ApplyPolicy, CanaryReport, Cluster, DEADLINE_MS_MAX, Members, Policies, PolicyDecisions, Stored,
 };
-use quorate_types::policy_rules::PolicyRules;
+use quorate_types::policy_rules::RequestedRules;
 use quorate_types::query::Consistency;
 use quorate_types::replay::{FailureDecision, RecordedDecision};
-use quorate_types::rollout::Plan;
 use quorate_types::rollout::RolloutAction;
+use quorate_types::rollout::{Limits, Plan};
 use quorate_types::view::{MemberView, NodeView, PolicyView};
 use quorate_types::{Digest, PolicyEpoch};
 use reqwest::Method;
@@ -65,15 +65,33 @@ pub struct PolicyOptions {
     pub config: String,
 }
 
-/// The JSON body that applies a policy. Older nodes reject the fields that they do not know.
+/// The JSON body that applies a policy.
 #[derive(Serialize)]
 struct ApplyBody {
     #[serde(flatten)]
-    released: ApplyPolicy,
+    policy: ApplyPolicy,
     #[serde(skip_serializing_if = "Option::is_none")]
     plugin: Option<String>,
-    #[serde(skip_serializing_if = "PolicyRules::is_default")]
-    rules: PolicyRules,
+    #[serde(skip_serializing_if = "RequestedRules::is_empty")]
+    rules: RequestedRules,
+}
+
+impl ApplyBody {
+    /// Encodes the body. It omits a trap limit that depends on the mode which the node chooses.
+    fn encode(&self) -> Result<serde_json::Value, ClientError> {
+        let mut body =
+            serde_json::to_value(self).map_err(|error| ClientError::Setup(error.into()))?;
+
+        let is_chosen = self.rules.on_error.is_some()
+            || self.rules.names_trap_limit
+            || self.policy.plan.limits.traps != Limits::default().traps;
+        if !is_chosen
+            && let Some(serde_json::Value::Object(limits)) = body.pointer_mut("/plan/limits")
+        {
+            limits.remove("traps");
+        }
+        Ok(body)
+    }
 }
 
 fn apply_request(slot: &str) -> HttpRequest {
@@ -105,7 +123,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn put_blob(&self, content: Bytes) -> Result<Stored, ClientError> {
-        self.upload(content, None, self.0.timeout).await
+        self.upload(content, None, None, self.0.timeout).await
     }
 
     /// Like [`Self::put_blob`], and keeps the number of bytes sent so far in `sent`.
@@ -114,16 +132,29 @@ impl Client {
         content: Bytes,
         sent: Arc<AtomicU64>,
     ) -> Result<Stored, ClientError> {
-        self.upload(content, Some(sent), self.0.timeout).await
+        self.upload(content, None, Some(sent), self.0.timeout).await
+    }
+
+    /// Like [`Self::put_blob`], for one namespace, whose tokens and agents can then read the blob
+    /// before any of its records refers to it. `sent` gets the number of bytes sent so far.
+    pub async fn put_blob_in(
+        &self,
+        namespace: &str,
+        content: Bytes,
+        sent: Option<Arc<AtomicU64>>,
+    ) -> Result<Stored, ClientError> {
+        self.upload(content, Some(namespace), sent, self.0.timeout).await
     }
 
     pub(crate) async fn upload(
         &self,
         content: Bytes,
+        namespace: Option<&str>,
         sent: Option<Arc<AtomicU64>>,
         busy_max: Duration,
     ) -> Result<Stored, ClientError> {
         let mut request = HttpRequest::new(Method::PUT, &["v1", "blobs"])
+            .query_if("namespace", namespace)
             .timeout(self.0.timeout.max(BLOB_TIMEOUT));
         request.sent = sent;
         let request = request.attempt_timeout_min(BLOB_TIMEOUT / 4).busy_max(busy_max);
@@ -185,40 +216,41 @@ impl Client {
         source: PolicySource,
         options: impl Into<PolicyOptions>,
     ) -> Result<PolicyView, ClientError> {
-        self.apply_policy_with(slot, source, options, PolicyRules::default()).await
+        self.apply_policy_with(slot, source, options, RequestedRules::default()).await
     }
 
-    /// Like [`Self::apply_policy`], with a balancer's rules. The plan's limits are sent as they are,
-    /// so start from [`PolicyRules::default_limits`].
+    /// Like [`Self::apply_policy`], with a balancer's rules. If they name the error mode, the plan's
+    /// limits are sent as they are, so start from
+    /// [`PolicyRules::default_limits`](quorate_types::policy_rules::PolicyRules::default_limits).
     pub async fn apply_policy_with(
         &self,
         slot: &str,
         source: PolicySource,
         options: impl Into<PolicyOptions>,
-        rules: PolicyRules,
+        rules: impl Into<RequestedRules>,
     ) -> Result<PolicyView, ClientError> {
+        let rules = rules.into();
         let PolicyOptions { force, allow_slow, plan, config } = options.into();
         let body = |builtin, digest, name| {
             let plan = plan.clone();
             let config = config.clone();
-            let released = ApplyPolicy { builtin, digest, name, force, allow_slow, plan, config };
-            ApplyBody { released, plugin: None, rules }
+            let policy = ApplyPolicy { builtin, digest, name, force, allow_slow, plan, config };
+            ApplyBody { policy, plugin: None, rules }.encode()
         };
 
         let request = apply_request(slot);
         let request = match source {
-            PolicySource::Builtin(name) => request.json(&body(Some(name), None, None))?,
+            PolicySource::Builtin(name) => request.json(&body(Some(name), None, None)?)?,
             PolicySource::Blob(digest, name) => {
-                request.json(&body(None, Some(digest), Some(name)))?
+                request.json(&body(None, Some(digest), Some(name))?)?
             }
             PolicySource::Component(content, name) => {
                 let request = request.query("name", name).query("force", force);
-                let request =
-                    request.query("allow_slow", allow_slow).query("plan", json_text(&plan)?);
-                // Older nodes reject the parameters `config` and `rules`.
+                let plan = json_text(&body(None, None, None)?["plan"])?;
+                let request = request.query("allow_slow", allow_slow).query("plan", plan);
                 let request =
                     if config.is_empty() { request } else { request.query("config", &config) };
-                let request = if rules.is_default() {
+                let request = if rules.is_empty() {
                     request
                 } else {
                     request.query("rules", json_text(&rules)?)
@@ -237,15 +269,16 @@ impl Client {
         plugin: &str,
         name: Option<&str>,
         options: impl Into<PolicyOptions>,
-        rules: PolicyRules,
+        rules: impl Into<RequestedRules>,
     ) -> Result<PolicyView, ClientError> {
+        let rules = rules.into();
         let PolicyOptions { force, allow_slow, plan, config } = options.into();
         let name = name.map(str::to_owned);
-        let released =
+        let policy =
             ApplyPolicy { name, force, allow_slow, plan, config, ..ApplyPolicy::default() };
 
-        let body = ApplyBody { released, plugin: Some(plugin.to_owned()), rules };
-        self.send(apply_request(slot).json(&body)?).await
+        let body = ApplyBody { policy, plugin: Some(plugin.to_owned()), rules };
+        self.send(apply_request(slot).json(&body.encode()?)?).await
     }
 
     /// Promotes, keeps or rolls back the policy version with this epoch. Idempotent.

@@ -97,12 +97,6 @@ impl ClientError {
         matches!(self, Self::Garbled { what, .. } if what.starts_with(TOO_LARGE))
     }
 
-    /// Whether something other than a node has answered with this status.
-    pub(crate) fn is_proxy_page(&self, status: u16) -> bool {
-        let start = format!("HTTP status {status}");
-        matches!(self, Self::Garbled { what, .. } if what.starts_with(&start))
-    }
-
     /// The problem's stable code, which refines its kind, if a node rejected the request.
     pub fn code(&self) -> Option<ErrorCode> {
         if let Self::Refused(problem) = self { Some(problem.code()) } else { None }

@@ -71,7 +71,7 @@ impl Client {
         check_key(key).map_err(Problem::from)?;
         let request = HttpRequest::get(&["v1", "gossip", key]).query("namespace", namespace);
         match self.send(request).await {
-            // An older node answers that the route does not exist, which says nothing of the key.
+            // A missing route has the same kind, but says nothing of the key.
             Err(error) if error.code() == Some(ErrorCode::NotFound) => Ok(None),
             found => found.map(Some),
         }

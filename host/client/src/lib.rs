@@ -15,11 +15,12 @@ mod client;
 mod cluster;
 #[doc(hidden)]
 pub mod credentials;
-mod deprecated;
 mod error;
 mod events;
 mod gossip;
 mod http;
+mod json;
+mod log;
 mod mcp;
 #[doc(hidden)]
 pub mod proxy;
@@ -34,7 +35,6 @@ pub use client::{Client, ClientOptions};
 pub use cluster::backup::BackupStream;
 pub use cluster::events::ClusterEventStream;
 pub use cluster::{PolicyOptions, PolicySource};
-pub use deprecated::*;
 pub use error::ClientError;
 pub use events::{EventStream, StreamEvent};
 pub use gossip::GossipStream;
@@ -49,7 +49,6 @@ pub use tasks::routing::TaskRouting;
 pub use tasks::sessions::Session;
 pub use tasks::watch::TaskStream;
 pub use tasks::workflows::{GraphTask, WithWorkflow, WorkflowPage, WorkflowTree};
-pub use worker::push::PushedWork;
 pub use worker_loop::{
     Child, Emitter, EntryValue, Job, JobError, OnFailure, ReplayProblem, SessionState, StepOptions,
     Worker, WorkflowFailure,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_types::access::Role;
 use quorate_types::http::{DEADLINE_MS_MAX, TraceParent};
 use serde_json::Value;
 
@@ -31,11 +32,31 @@ impl Client {
         request: &Value,
         namespace: Option<&str>,
     ) -> Result<Value, ClientError> {
+        self.send_mcp(HttpRequest::post(&["mcp"]).query_if("namespace", namespace), request).await
+    }
+
+    /// Like [`Self::mcp`], but the tools have at most `role`, whatever the token allows. With
+    /// `confine`, they reach only `namespace`, or else the token's namespaces, or else `default`.
+    pub async fn mcp_limited(
+        &self,
+        request: &Value,
+        namespace: Option<&str>,
+        role: Role,
+        confine: bool,
+    ) -> Result<Value, ClientError> {
+        let endpoint = HttpRequest::post(&["mcp"])
+            .query_if("namespace", namespace)
+            .query_if("role", Some(role))
+            .query_if("confine", confine.then_some(true));
+        self.send_mcp(endpoint, request).await
+    }
+
+    async fn send_mcp(&self, endpoint: HttpRequest, request: &Value) -> Result<Value, ClientError> {
         let runs_tool = request["method"] == "tools/call";
         let retry = if runs_tool { RetryMode::IfNotAccepted } else { RetryMode::Always };
         let parent = request["params"]["_meta"]["traceparent"].as_str();
         let parent = parent.filter(|header| TraceParent::parse(header).is_some());
-        let request = HttpRequest::post(&["mcp"]).query_if("namespace", namespace).json(request)?;
+        let request = endpoint.json(request)?;
         let sent = async { self.send_for_headers(request.retry(retry)).await };
         let OpenResponse { response, url } = match parent {
             Some(parent) => with_traceparent(parent, sent).await?,

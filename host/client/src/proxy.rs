@@ -2,9 +2,8 @@
 //!
 //! This module exists for the CLI, and may change in any release.
 
-mod channel;
+mod connector;
 mod gauges;
-mod polls;
 mod relay;
 mod upstream;
 
@@ -14,21 +13,19 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{Stream, StreamExt as _};
+use futures::StreamExt as _;
 use quorate_types::http::{Registered, Registration};
-use quorate_types::problem::ProblemKind;
 use quorate_types::routing::AgentProfile;
-use tokio::time::sleep;
+use quorate_worker::{Functions, Service, Start};
+use tokio::sync::watch;
 
-use self::channel::Channel;
 pub use self::gauges::{Gauge, Gauges};
-use self::polls::Polls;
 pub use self::upstream::{Credential, Upstream, UpstreamOptions};
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::worker_loop::core::{Core, Port};
+use crate::worker_loop::driver::Running;
 use crate::worker_loop::metrics::report_metrics;
-use crate::worker_loop::persist::{RETRY_PAUSE, has_ended, persist};
-use crate::worker_loop::poll::{REGISTER_PAUSE_MAX, deregister};
 
 /// A setting that a proxy cannot work with.
 #[derive(Debug, thiserror::Error)]
@@ -56,86 +53,83 @@ impl Proxy {
     /// Serves until SIGTERM or SIGINT, and then drains. Like a [`Worker`](crate::Worker), the proxy
     /// outlasts any outage, and returns an error only if a retry cannot help.
     #[cfg(unix)]
-    pub async fn run(mut self, on_registered: impl Fn(Registered)) -> Result<(), ClientError> {
-        self.profile.passthrough = true;
-        self.client.prefer_random_node();
-        let stops = crate::worker_loop::stop_signals()?;
+    pub async fn run(self, on_registered: impl Fn(Registered)) -> Result<(), ClientError> {
+        let mut stops = pin!(crate::worker_loop::stop_signals()?);
 
+        let serve = async {
+            tokio::select! {
+                () = self.upstream.checked() => {}
+                _stop = stops.next() => return Ok(()),
+            }
+
+            let running = self.start();
+            let core = Arc::clone(&running.core);
+            let registered = running.registered.clone();
+            tokio::select! {
+                biased;
+                never = self.follow_upstream(&core) => match never {},
+                never = announce(registered.clone(), on_registered) => match never {},
+                never = self.report_gauges(&core, registered) => match never {},
+                outcome = running.serve(stops) => outcome,
+            }
+        };
         tokio::select! {
             biased;
             never = self.upstream.monitor() => match never {},
-            outcome = self.serve(stops, on_registered) => outcome,
+            outcome = serve => outcome,
         }
     }
 
-    /// Registers again whenever the registration ends.
-    async fn serve(
-        &self,
-        stops: impl Stream<Item = ()>,
-        on_registered: impl Fn(Registered),
-    ) -> Result<(), ClientError> {
-        let mut stops = pin!(stops);
-        let mut pause = Duration::ZERO;
+    fn start(&self) -> Running {
+        let mut profile = self.profile.clone();
+        profile.passthrough = true;
+        profile.streamed_bodies = true;
+        let service = Service {
+            registration: self.registration.clone(),
+            profile,
+            drain_timeout: self.drain_timeout,
+        };
+
+        let client = self.client.clone();
+        let upstream = Arc::clone(&self.upstream);
+        let starter = move |start: Start, port: Port| {
+            tokio::spawn(relay::run(client.clone(), Arc::clone(&upstream), start, port));
+        };
+        Running::start(self.client.clone(), Functions::Proxy, Some(service), Box::new(starter))
+    }
+
+    /// Keeps calls away while the server is down.
+    async fn follow_upstream(&self, core: &Core) -> Infallible {
+        let mut availability = self.upstream.watch();
         loop {
-            let (agent, has_streams) = tokio::select! {
-                registered = self.register_after(pause) => registered?,
-                _stop = stops.next() => return Ok(()),
-            };
-            on_registered(agent);
-
-            let channel = Arc::new(Channel::new(self.client.clone()));
-            let mut polls = Polls::new(Arc::clone(&channel), Arc::clone(&self.upstream), agent);
-            let outcome = tokio::select! {
-                outcome = polls.run(&mut stops, self.drain_timeout) => outcome,
-                never = channel.keep_stream(), if has_streams => match never {},
-                never = self.report_gauges(agent) => match never {},
-            };
-            let is_draining = polls.is_draining();
-            // Closes the connections of the requests that are still running.
-            drop(polls);
-
-            match outcome {
-                Err(error) if has_ended(&error) && is_draining => return Ok(()),
-                Err(error) if has_ended(&error) => tracing::warn!(%error, "registering again"),
-                outcome => {
-                    deregister(&self.client, agent).await;
-                    return outcome;
-                }
+            core.with(|worker, _now| worker.set_available(self.upstream.is_available()));
+            if availability.changed().await.is_err() {
+                return pending().await;
             }
-            // Two proxies with one name would otherwise evict each other at full speed.
-            pause = (pause * 2).clamp(RETRY_PAUSE, REGISTER_PAUSE_MAX);
         }
     }
 
-    /// Also returns whether the cluster has streamed bodies, and so knows a proxy's frames.
-    async fn register_after(&self, pause: Duration) -> Result<(Registered, bool), ClientError> {
-        sleep(pause).await;
-        self.upstream.checked().await;
-
-        let mut streaming = self.profile.clone();
-        streaming.streamed_bodies = true;
-        match self.register(&streaming).await {
-            // An older node does not know the field, and a newer one may wait for the feature level.
-            Err(error)
-                if matches!(error.kind(), Some(ProblemKind::Invalid | ProblemKind::Conflict)) =>
-            {
-                tracing::debug!(%error, "registering without streamed bodies");
-                Ok((self.register(&self.profile).await?, false))
-            }
-            registered => Ok((registered?, true)),
-        }
-    }
-
-    async fn register(&self, profile: &AgentProfile) -> Result<Registered, ClientError> {
-        persist("register", || self.client.register_worker_with(&self.registration, profile)).await
-    }
-
-    async fn report_gauges(&self, agent: Registered) -> Infallible {
+    async fn report_gauges(
+        &self,
+        core: &Core,
+        registered: watch::Receiver<Option<Registered>>,
+    ) -> Infallible {
         match &self.gauges {
             Some(gauges) => {
-                report_metrics(&self.client, agent, || gauges.scrape(&self.upstream)).await
+                report_metrics(core, registered, || gauges.scrape(&self.upstream)).await
             }
             None => pending().await,
         }
     }
+}
+
+async fn announce(
+    mut registered: watch::Receiver<Option<Registered>>,
+    on_registered: impl Fn(Registered),
+) -> Infallible {
+    while registered.changed().await.is_ok() {
+        let latest = *registered.borrow_and_update();
+        latest.into_iter().for_each(&on_registered);
+    }
+    pending().await
 }

@@ -10,8 +10,9 @@
 //! Behind a proxy that passes no upgrade on, the same frames travel in plain HTTP requests.
 
 mod backoff;
-mod dial;
+pub(crate) mod dial;
 mod fallback;
+pub(crate) mod held_locks;
 mod lease;
 mod operations;
 mod quorum;
@@ -87,14 +88,6 @@ impl Client {
         Ok(self.start_stream(socket, url))
     }
 
-    /// Like [`Self::connect_stream`], but returns `None` if a proxy does not pass the upgrade on.
-    pub(crate) async fn connect_upgraded_stream(
-        &self,
-    ) -> Result<Option<StreamSession>, ClientError> {
-        let (socket, url) = self.dial_any(self.0.timeout).await?;
-        Ok(socket.upgraded.is_some().then(|| self.start_stream(socket, url)))
-    }
-
     fn start_stream(&self, socket: dial::Socket, url: String) -> StreamSession {
         let (commands, waiting) = mpsc::channel(COMMANDS_MAX);
         let (disconnects, disconnected) = watch::channel(());
@@ -124,10 +117,6 @@ impl StreamSession {
         let mut disconnected = self.0.disconnected.clone();
         drop(self);
         while disconnected.changed().await.is_ok() {}
-    }
-
-    pub(crate) fn is_same(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
     }
 
     fn next_id(&self) -> u64 {

@@ -1,6 +1,7 @@
 //! Client methods to submit, read, cancel, retry and remove tasks.
 
 pub(crate) mod events;
+mod failing;
 pub(crate) mod output;
 pub(crate) mod queues;
 mod quotas;
@@ -38,6 +39,8 @@ use crate::tasks::workflows::WorkflowPage;
 
 /// Minimum timeout of a change by filter, which takes one log entry per thousand tasks.
 const BULK_TIMEOUT: Duration = Duration::from_secs(60);
+/// A node gives a running task three seconds to show that it has begun a step, and answers after that.
+const CANCEL_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 pub(crate) const fn consistency_name(consistency: Consistency) -> &'static str {
     match consistency {
@@ -200,9 +203,11 @@ impl Client {
         Ok(self.send::<Reported>(request).await?.progress)
     }
 
-    /// Cancels a task.
+    /// Cancels a task and its attached children. A handler that has begun a step, a child or a wait
+    /// compensates first, without a time limit, and this returns before it has ended.
     pub async fn cancel(&self, id: TaskId) -> Result<(), ClientError> {
-        self.send_discarding(HttpRequest::post(&["v1", "tasks", &id.to_string(), "cancel"])).await
+        let request = HttpRequest::post(&["v1", "tasks", &id.to_string(), "cancel"]);
+        self.send_discarding(request.attempt_timeout_min(CANCEL_TIMEOUT_MIN)).await
     }
 
     /// Queues a dead-lettered, cancelled or retrying task again, with its attempt counts reset.
@@ -211,10 +216,16 @@ impl Client {
         self.send_discarding(self.once(request)).await
     }
 
-    /// Deletes a finished task and its result.
+    /// Deletes a finished task and all its descendants, or fails with a conflict if any is
+    /// unfinished. An interrupted removal can be repeated.
     pub async fn remove_task(&self, id: TaskId) -> Result<(), ClientError> {
+        self.remove_tree(id).await.map(drop)
+    }
+
+    /// Deletes a finished task, and keeps its children.
+    pub async fn remove_task_only(&self, id: TaskId) -> Result<(), ClientError> {
         let request = HttpRequest::new(Method::DELETE, &["v1", "tasks", &id.to_string()]);
-        self.send_discarding(self.once(request)).await
+        self.send_discarding(self.once(request.query("tree", false))).await
     }
 
     /// Retries a namespace's tasks in this state, or its dead letters, optionally of one queue.
@@ -233,13 +244,15 @@ impl Client {
         self.retry_matching(&plain_query(namespace, state, queue)).await
     }
 
-    /// Deletes a namespace's tasks in this state, or all finished ones, optionally of one queue.
+    /// Deletes a namespace's tasks in this state, or all finished ones, optionally of one queue,
+    /// with their descendants. A tree with an unfinished task stays without an error, so check
+    /// [`TasksRemoved::unfinished`] and `skipped`.
     pub async fn remove_tasks(
         &self,
         namespace: &str,
         state: Option<TaskState>,
         queue: Option<&str>,
-    ) -> Result<TaskCounts, ClientError> {
+    ) -> Result<TasksRemoved, ClientError> {
         self.remove_matching(&plain_query(namespace, state, queue)).await
     }
 
@@ -249,27 +262,17 @@ impl Client {
     }
 
     /// Like [`Self::remove_tasks`], for the tasks that match a query. Its page and order are ignored.
-    pub async fn remove_matching(&self, query: &TaskQuery) -> Result<TaskCounts, ClientError> {
+    pub async fn remove_matching(&self, query: &TaskQuery) -> Result<TasksRemoved, ClientError> {
         self.send(self.bulk_change("tasks:remove", query)).await
     }
 
-    /// Like [`Self::remove_matching`], and also reports the children that remain.
-    pub async fn remove_matching_with_report(
-        &self,
-        query: &TaskQuery,
-    ) -> Result<TasksRemoved, ClientError> {
-        self.send(self.bulk_change("tasks:remove", query)).await
-    }
-
-    /// Deletes a task and all its descendants, or fails with a conflict if any is unfinished. An
-    /// interrupted removal can be repeated. Requires feature level 26.
+    /// Like [`Self::remove_task`], and counts the removed tasks.
     pub async fn remove_tree(&self, id: TaskId) -> Result<TasksRemoved, ClientError> {
         let request = HttpRequest::new(Method::DELETE, &["v1", "tasks", &id.to_string(), "tree"]);
         self.send(self.once(request.timeout(self.0.timeout.max(BULK_TIMEOUT)))).await
     }
 
-    /// Like [`Self::remove_tree`], for each task that matches a query. A tree with an unfinished
-    /// task stays without an error, so check [`TasksRemoved::unfinished`] and `skipped`.
+    /// Like [`Self::remove_matching`], and also reports the unfinished tasks that match the query.
     pub async fn remove_matching_trees(
         &self,
         query: &TaskQuery,
@@ -302,7 +305,7 @@ struct SpecBody<'a>(&'a TaskSpec);
 impl Serialize for SpecBody<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         // The node sees no choice in a whole default policy, so the usual task needs no editing.
-        if self.0.retry == Retry::default() {
+        if self.0.retry == Retry::default() && self.0.session.is_none() {
             return self.0.serialize(serializer);
         }
         task_body(self.0, false).serialize(serializer)
@@ -321,6 +324,11 @@ pub(crate) fn task_body(spec: &TaskSpec, counts_lost: bool) -> serde_json::Value
         if let Some(text) = time.and_then(ambiguous_as_text) {
             body[field] = text.into();
         }
+    }
+    if let Some(session) = &spec.session {
+        // A request would store the label that shows the session.
+        body["labels"] = json!(spec.all_labels());
+        body["session_settings"] = json!(session.settings);
     }
     // The node counts lost attempts if the request names the limit.
     if let Some(retry) = body["retry"].as_object_mut() {
@@ -347,8 +355,7 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros().div_ceil(1000)).unwrap_or(u64::MAX)
 }
 
-/// A time in RFC 3339, if it is so far ahead that a node would read it as nanoseconds. Other times
-/// stay numbers, which older nodes require.
+/// A time in RFC 3339, if it is so far ahead that a node would read it as nanoseconds.
 fn ambiguous_as_text(time: Time) -> Option<String> {
     let timestamp = jiff::Timestamp::from_microsecond(i64::try_from(time.0).ok()?).ok()?;
     parse::epoch(time.0).is_ok_and(|read| read < time).then(|| timestamp.to_string())

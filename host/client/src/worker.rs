@@ -2,7 +2,6 @@
 
 mod attempts;
 pub(crate) mod exchange;
-pub(crate) mod push;
 
 use std::time::Duration;
 

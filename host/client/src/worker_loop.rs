@@ -1,28 +1,18 @@
 //! A [`Worker`] serves tasks, calls and broadcasts with async functions.
 
-mod attempt;
-mod drain;
+pub(crate) mod channel;
+pub(crate) mod core;
+pub(crate) mod driver;
 mod failure;
-mod feed;
 mod functions;
-mod grant;
 mod job;
-mod live_reports;
 pub(crate) mod metrics;
-mod open_poll;
-mod outcome;
-pub(crate) mod persist;
-pub(crate) mod poll;
-mod push_window;
 mod replay_check;
-mod reports;
-mod slots;
 mod threads;
-mod turns;
+mod version;
 mod workflow;
 
 use std::fmt;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 #[cfg(unix)]
@@ -34,31 +24,29 @@ use quorate_types::http::Registration;
 use quorate_types::problem::Problem;
 use quorate_types::routing::AgentProfile;
 use quorate_types::task::NAMESPACE_DEFAULT;
+use quorate_worker::{Mode, Service};
+pub use quorate_worker::{OnFailure, WorkflowFailure};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::task::JoinSet;
 
-use self::attempt::Attempts;
-pub use self::failure::{JobError, WorkflowFailure};
-pub use self::functions::OnFailure;
-use self::functions::{Function, Functions};
+use self::driver::Running;
+pub use self::failure::JobError;
+use self::functions::Functions;
 pub use self::job::Job;
 use self::metrics::MetricsSource;
-use self::poll::Poller;
 pub use self::replay_check::ReplayProblem;
-use self::workflow::Mode;
 pub use self::workflow::{Child, Emitter, EntryValue, SessionState, StepOptions};
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::tasks::sessions::encode;
+use crate::json::encode;
 
-/// Shorter than the 30 s after which Kubernetes kills a process that it has asked to stop.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
+/// A job that a drain cuts off runs again, so this allows for a long answer of a model.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
 /// A signal within this time of the first is a copy, as when a parent process forwards a Ctrl-C.
 #[cfg(unix)]
 const SIGNAL_REPEAT: Duration = Duration::from_secs(1);
 
-/// An external agent. It registers, polls, renews leases, fetches and stores blobs, reports
+/// An external agent. It registers, takes work, renews leases, fetches and stores blobs, reports
 /// outcomes, fails over between nodes and drains when it stops.
 ///
 /// ```no_run
@@ -104,7 +92,7 @@ impl Worker {
         }
     }
 
-    /// Sets the agent's name. Two processes with one name evict each other.
+    /// Sets the agent's name. A later worker with the same name replaces this one, which stops.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.registration.name = name.into();
         self
@@ -180,7 +168,7 @@ impl Worker {
         self
     }
 
-    /// Sets the time that running jobs get to finish at shutdown. The default is 25 s.
+    /// Sets the time that running jobs get to finish at shutdown. The default is ten minutes.
     ///
     /// A workflow is handed over between steps: at once if another worker can take it, and otherwise
     /// when less than twice this worker's longest step is left. The worker stays beyond the timeout
@@ -191,7 +179,7 @@ impl Worker {
     }
 
     /// Names the version of the worker's code, such as a commit's hash, in 1 to 128 bytes. A run stays
-    /// with its version while a worker of that version is up. Needs feature level 27.
+    /// with its version while a worker of that version is up. The default is a hash of the executable.
     pub fn version(mut self, version: impl Into<String>) -> Self {
         self.functions.version = Some(version.into());
         self
@@ -199,15 +187,9 @@ impl Worker {
 
     /// Sets the fate of the runs that keep failing, for all of the worker's functions.
     ///
-    /// With [`OnFailure::Pause`], replays are strict, and a run that cannot go on waits for a retry or
-    /// for another [version](Self::version). Of a function's errors, only [`JobError::permanent`], a
-    /// cancel and a bad input end it. Needs feature level 27.
-    ///
-    /// ```no_run
-    /// # fn add(worker: quorate_client::Worker) -> quorate_client::Worker {
-    /// worker.version(env!("CARGO_PKG_VERSION")).on_failure(quorate_client::OnFailure::Pause)
-    /// # }
-    /// ```
+    /// By default, a workflow or a turn that cannot go on waits for a retry or for another
+    /// [version](Self::version). Of its function's errors, only [`JobError::permanent`], a cancel and
+    /// a bad input end it.
     pub fn on_failure(mut self, on_failure: OnFailure) -> Self {
         self.functions.on_failure = on_failure;
         self
@@ -225,20 +207,9 @@ impl Worker {
     /// Functions are polled on threads of their own, within the context of the worker's runtime. One
     /// that blocks its thread delays nothing else, but cannot be cancelled until it next awaits, and
     /// keeps its slot until then. To learn a panic's location, the worker extends the panic hook.
+    ///
+    /// A replay that leaves its journal's path stops before any new work, and the run pauses.
     pub fn task<F, Fut, T>(mut self, capability: impl Into<String>, function: F) -> Self
-    where
-        F: Fn(Job) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<T, JobError>> + Send + 'static,
-        T: Into<Bytes> + 'static,
-    {
-        self.functions.insert(capability.into(), Mode::Lenient, function);
-        self
-    }
-
-    /// Like [`Self::task`], for a workflow that must not go on once a replay has diverged: the task
-    /// becomes a dead letter before it begins new work without having asked for a recorded step.
-    /// If it skips a signal that it had awaited, it pauses instead.
-    pub fn strict_task<F, Fut, T>(mut self, capability: impl Into<String>, function: F) -> Self
     where
         F: Fn(Job) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<T, JobError>> + Send + 'static,
@@ -248,7 +219,29 @@ impl Worker {
         self
     }
 
-    /// Like [`Self::strict_task`], for the turns of sessions. The message and the result are JSON. A
+    /// Like [`Self::task`], but a replay that has diverged goes on with a warning. It may then repeat
+    /// a step that was renamed, or act without the answer to a signal that was removed.
+    pub fn lenient_task<F, Fut, T>(mut self, capability: impl Into<String>, function: F) -> Self
+    where
+        F: Fn(Job) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<T, JobError>> + Send + 'static,
+        T: Into<Bytes> + 'static,
+    {
+        self.functions.insert(capability.into(), Mode::Lenient, function);
+        self
+    }
+
+    /// The same as [`Self::task`].
+    pub fn strict_task<F, Fut, T>(self, capability: impl Into<String>, function: F) -> Self
+    where
+        F: Fn(Job) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<T, JobError>> + Send + 'static,
+        T: Into<Bytes> + 'static,
+    {
+        self.task(capability, function)
+    }
+
+    /// Like [`Self::task`], for the turns of sessions. The message and the result are JSON. A
     /// message that does not parse fails its turn permanently, and so does a task that is no turn.
     ///
     /// ```no_run
@@ -267,7 +260,7 @@ impl Worker {
         M: DeserializeOwned,
         T: Serialize,
     {
-        self.strict_task(capability, move |job: Job| {
+        self.task(capability, move |job: Job| {
             let turn = job.message().map(|message| function(job, message));
             async move { encode("the result", &turn?.await?).map_err(JobError::invalid) }
         })
@@ -287,7 +280,7 @@ impl Worker {
     /// comes within a second of the first.
     ///
     /// The worker outlasts any outage. It returns an error only if a retry cannot help, as with a
-    /// revoked token.
+    /// revoked token. It also stops, without an error, once a later worker has taken its name.
     #[cfg(unix)]
     pub async fn run(self) -> Result<(), ClientError> {
         self.serve(stop_signals()?).await
@@ -301,36 +294,23 @@ impl Worker {
     }
 
     async fn serve(self, stops: impl Stream<Item = ()>) -> Result<(), ClientError> {
-        let Self { client, mut registration, mut profile, metrics, functions, drain_timeout } =
+        let Self { client, mut registration, profile, metrics, mut functions, drain_timeout } =
             self;
         functions.check_overrides().map_err(Problem::from)?;
-        registration.capabilities = functions.capabilities().into_iter().collect();
-        functions.describe(&mut profile);
-        client.prefer_random_node();
-
-        let attempts = Attempts::new(client.clone(), functions, registration.slots);
-        let drain = Arc::clone(&attempts.link.drain);
-
-        // Dropping the set ends the watch.
-        let mut cancel_watch = JoinSet::new();
-        cancel_watch.spawn(Arc::clone(&attempts.link).watch_cancels());
-
-        let mut poller = Poller::new(client, registration, profile, metrics, attempts);
-        let mut stops = pin!(stops);
-        let outcome = tokio::select! {
-            error = poller.run() => Err(error),
-            _ = stops.next() => Ok(()),
-        };
-        if outcome.is_ok() {
-            tokio::select! {
-                biased;
-                () = poller.drain(drain_timeout) => {}
-                () = drain.timed_out(drain_timeout) => {}
-                _ = stops.next() => {}
-            }
+        if functions.version.is_none() {
+            functions.version = Some(version::of_executable().await?);
         }
-        poller.leave().await;
-        outcome
+        registration.capabilities = functions.capabilities().into_iter().collect();
+
+        let service = Service { registration, profile, drain_timeout };
+        let running =
+            Running::start(client, functions.settings(), Some(service), functions.starter()?);
+        let reports =
+            metrics::report_from(Arc::clone(&running.core), running.registered.clone(), metrics);
+        tokio::select! {
+            outcome = running.serve(stops) => outcome,
+            never = reports => match never {},
+        }
     }
 }
 

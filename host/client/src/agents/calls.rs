@@ -58,7 +58,7 @@ impl CallRequest {
 }
 
 /// The inputs of routing that a call has besides its [key](CallRequest::key). Only balancing
-/// policies read them, and they need feature level 26.
+/// policies read them.
 ///
 /// ```no_run
 /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
@@ -109,8 +109,7 @@ pub struct CallStream {
     url: String,
     /// The call's timeout. A node ends the reply by then, so a longer silence is a stall.
     deadline: Duration,
-    /// `None` if the node is older than feature level 18, and sends the bare bytes.
-    parser: Option<Parser>,
+    parser: Parser,
     frames: VecDeque<Frame>,
     end: Option<ReplyEnd>,
     has_failed: bool,
@@ -127,7 +126,7 @@ impl CallStream {
         self.advance().await.inspect_err(|_error| self.has_failed = true).transpose()
     }
 
-    /// The agent that replied, once the reply has ended. An older node does not name the agent.
+    /// The agent that replied, once the reply has ended.
     pub const fn end(&self) -> Option<ReplyEnd> {
         self.end
     }
@@ -152,9 +151,9 @@ impl CallStream {
             let stalled = |_elapsed| ClientError::Timeout { url: url.clone(), after };
             let next = tokio::time::timeout(after + GRACE, self.response.chunk()).await;
             let bytes = next.map_err(stalled)?.map_err(cut)?;
-            let Some(parser) = &mut self.parser else { return Ok(bytes) };
+
             let mut frames = Vec::new();
-            match bytes.map(|bytes| parser.push(&bytes, &mut frames)) {
+            match bytes.map(|bytes| self.parser.push(&bytes, &mut frames)) {
                 Some(Ok(())) => self.frames.extend(frames),
                 Some(Err(SseError::Garbled(what))) => return Err(self.garbled(what)),
                 Some(Err(SseError::Lost)) | None => {
@@ -272,15 +271,13 @@ impl Client {
         let request = request.header(HEADER_REPLY, REPLY_EVENTS);
         let OpenResponse { response, url } = self.send_for_headers(request).await?;
         let trace = header(response.headers(), HEADER_TRACE).ok_or_else(|| missing_header(&url))?;
-        let media_type = header::<String>(response.headers(), "content-type").unwrap_or_default();
-        let parser = media_type.starts_with("text/event-stream").then(Parser::default);
-        let (url, frames) = (url.to_string(), VecDeque::new());
+
         Ok(CallStream {
             response,
-            url,
+            url: url.to_string(),
             deadline,
-            parser,
-            frames,
+            parser: Parser::default(),
+            frames: VecDeque::new(),
             end: None,
             has_failed: false,
             trace,

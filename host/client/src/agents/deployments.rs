@@ -66,7 +66,6 @@ impl Client {
     }
 
     /// Checks a component as [`Self::deploy`] would, and returns what it declares. Changes nothing.
-    /// Requires feature level 27.
     pub async fn check_deployment(
         &self,
         id: &DeploymentName,

@@ -1,4 +1,4 @@
-//! Client methods for the secrets of deployed agents. All of them need feature level 19.
+//! Client methods for the secrets of deployed agents.
 
 use bytes::Bytes;
 use quorate_types::query::Consistency;

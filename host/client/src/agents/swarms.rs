@@ -24,7 +24,7 @@ use crate::tasks::consistency_name;
 pub struct Message {
     /// The recipients' namespace.
     pub namespace: String,
-    /// The capability to invoke. By default, each recipient's first in alphabetical order.
+    /// The capability to invoke. It may be left out only if each recipient has just one.
     pub capability: Option<String>,
     /// Media type of the body.
     pub content_type: String,

@@ -44,8 +44,18 @@ impl Client {
         self.send(self.once(HttpRequest::post(&["v1", "tokens"]).json(&body)?)).await
     }
 
+    /// Creates a token that may read metrics and nothing else.
+    pub async fn create_metrics_token(
+        &self,
+        name: &str,
+        ttl: Option<Duration>,
+    ) -> Result<Issued<TokenDetail>, ClientError> {
+        let body = json!({ "name": name, "metrics_only": true, "ttl_ms": ttl.map(millis) });
+        self.send(self.once(HttpRequest::post(&["v1", "tokens"]).json(&body)?)).await
+    }
+
     /// Creates a token that may call `capabilities` and do nothing else, limited to `namespaces`
-    /// unless that is empty. Requires feature level 27.
+    /// unless that is empty.
     pub async fn create_call_token(
         &self,
         name: &str,
@@ -67,7 +77,7 @@ impl Client {
         Ok(self.token_details().await?.into_iter().map(|token| token.info).collect())
     }
 
-    /// Like [`Self::tokens`], and tells which tokens are restricted to backups or calls.
+    /// Like [`Self::tokens`], and tells which tokens are restricted to backups, calls or metrics.
     pub async fn token_details(&self) -> Result<Vec<TokenDetail>, ClientError> {
         Ok(self.send::<Tokens>(HttpRequest::get(&["v1", "tokens"])).await?.tokens)
     }
@@ -85,13 +95,24 @@ impl Client {
             .await
     }
 
-    /// Creates a join token that admits up to `uses` worker nodes within `ttl`.
+    /// Creates a join token that admits up to `uses` worker nodes within `ttl`. They have the rights
+    /// of a `worker` token in all namespaces.
     pub async fn invite_workers(
         &self,
         uses: u32,
         ttl: Duration,
     ) -> Result<IssuedInvitation, ClientError> {
-        let body = json!({ "uses": uses, "ttl_ms": millis(ttl), "role": "worker" });
+        self.invite_restricted(uses, ttl, &Restriction::default()).await
+    }
+
+    /// Like [`Self::invite_workers`], for worker nodes with an administrator's rights.
+    pub async fn invite_unrestricted(
+        &self,
+        uses: u32,
+        ttl: Duration,
+    ) -> Result<IssuedInvitation, ClientError> {
+        let body =
+            json!({ "uses": uses, "ttl_ms": millis(ttl), "role": "worker", "unrestricted": true });
         let request = HttpRequest::post(&["v1", "cluster", "invitations"]).json(&body)?;
         self.send(self.once(request)).await
     }

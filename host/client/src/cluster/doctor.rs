@@ -2,7 +2,6 @@
 
 use quorate_types::doctor::Diagnosis;
 use quorate_types::http::BlobStatus;
-use quorate_types::problem::ProblemKind;
 
 use crate::client::Client;
 use crate::error::ClientError;
@@ -10,8 +9,6 @@ use crate::http::retry::HttpRequest;
 
 impl Client {
     /// Examines the cluster. This needs no quorum, and changes nothing.
-    ///
-    /// Fails with [`ProblemKind::NotFound`] if the release of every node lacks the route.
     pub async fn diagnosis(&self) -> Result<Diagnosis, ClientError> {
         self.diagnose(false).await
     }
@@ -23,25 +20,11 @@ impl Client {
     }
 
     /// Reports how many blobs each reachable server lacks. This needs no quorum.
-    ///
-    /// Fails with [`ProblemKind::NotFound`] if the responding node's release lacks the route.
     pub async fn blob_status(&self) -> Result<BlobStatus, ClientError> {
         self.send(HttpRequest::get(&["v1", "cluster", "blobs"])).await
     }
 
     async fn diagnose(&self, quick: bool) -> Result<Diagnosis, ClientError> {
-        let mut others = 1..self.nodes().len();
-        loop {
-            let request = HttpRequest::get(&["v1", "cluster", "diagnosis"]).query("quick", quick);
-            match self.send::<Diagnosis>(request).await {
-                // During a rolling upgrade, another node may have the route.
-                Err(error)
-                    if error.kind() == Some(ProblemKind::NotFound) && others.next().is_some() =>
-                {
-                    self.prefer(self.preferred() + 1);
-                }
-                answer => return answer,
-            }
-        }
+        self.send(HttpRequest::get(&["v1", "cluster", "diagnosis"]).query("quick", quick)).await
     }
 }

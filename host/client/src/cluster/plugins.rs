@@ -2,7 +2,6 @@
 
 use quorate_types::access::{AuditDetail, AuditRecord};
 use quorate_types::plugin::{AuditEntry, BuiltinPlugins, PluginRegistry, RegistryChange};
-use quorate_types::problem::ProblemKind;
 use quorate_types::query::Consistency;
 use serde::Deserialize;
 
@@ -26,8 +25,7 @@ impl Client {
         self.send(request.query("consistency", consistency_name(consistency))).await
     }
 
-    /// Reads the built-in plugins of the node that responds. A node whose release supports only
-    /// feature level 26 responds with `NotFound`.
+    /// Reads the built-in plugins of the node that responds.
     pub async fn builtin_plugins(&self) -> Result<BuiltinPlugins, ClientError> {
         self.send(HttpRequest::get(&["v1", "plugins", "builtin"])).await
     }
@@ -54,11 +52,7 @@ impl Client {
             entries: Vec<AuditDetail>,
         }
         let request = HttpRequest::get(&["v1", "audit"]).query("limit", limit);
-        let listed: Listed = match self.send(request.clone().query("actors", true)).await {
-            // Older nodes reject the parameter.
-            Err(error) if error.kind() == Some(ProblemKind::Invalid) => self.send(request).await?,
-            result => result?,
-        };
+        let listed: Listed = self.send(request.query("actors", true)).await?;
         Ok(listed.entries)
     }
 }

@@ -1,11 +1,10 @@
-//! Client methods that read a cluster's setup as it was defined. They need feature level 26.
+//! Client methods that read a cluster's setup as it was defined.
 
 use quorate_types::namespace::NamespacePage;
 use quorate_types::policy_slot::SlotPolicies;
 use quorate_types::query::Consistency;
 use quorate_types::queue::Listing;
-use quorate_types::schedule::{ScheduleSpec, ScheduleView};
-use serde::Deserialize;
+use quorate_types::schedule::{SchedulePage, ScheduleSpec, ScheduleView};
 
 use crate::client::Client;
 use crate::error::ClientError;
@@ -14,19 +13,6 @@ use crate::tasks::consistency_name;
 use crate::tasks::queues::list;
 
 const PAGE_MAX: u32 = 1_000;
-
-#[derive(Deserialize)]
-struct Schedules {
-    schedules: Vec<Schedule>,
-    cursor: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Schedule {
-    #[serde(flatten)]
-    view: ScheduleView,
-    counts_lost: bool,
-}
 
 impl Client {
     /// Reads a page of the namespaces that are in use, or of those to which the token is limited.
@@ -61,13 +47,20 @@ impl Client {
             Listing { namespace: namespace.to_owned(), cursor: None, limit: PAGE_MAX };
         let mut specs = Vec::new();
         loop {
-            let page: Schedules = self.send(list("schedules", &listing, consistency)).await?;
-            for Schedule { view, counts_lost } in page.schedules {
-                let mut spec = ScheduleSpec::new(view.name, view.cron, view.task);
-                spec.time_zone = view.time_zone;
-                spec.paused = view.paused;
-                spec.counts_lost = counts_lost;
-                specs.push(spec);
+            let page: SchedulePage = self.send(list("schedules", &listing, consistency)).await?;
+            for view in page.schedules {
+                let ScheduleView {
+                    name, cron, time_zone, paused, task, counts_lost, overlap, ..
+                } = view;
+                specs.push(ScheduleSpec {
+                    name,
+                    cron,
+                    time_zone,
+                    paused,
+                    task,
+                    counts_lost,
+                    overlap,
+                });
             }
 
             listing.cursor = page.cursor;

@@ -41,11 +41,6 @@ impl DrainingNodes {
     pub(crate) fn contains(&self, node: usize) -> bool {
         self.lock().seen.get(&node).is_some_and(|at| at.elapsed() < AVOID)
     }
-
-    /// Whether the client may be about to move.
-    pub(crate) fn is_searching(&self) -> bool {
-        self.lock().searched.is_some_and(|at| at.elapsed() < PROBE_TIMEOUT)
-    }
 }
 
 impl Client {

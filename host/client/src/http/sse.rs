@@ -30,7 +30,6 @@ pub(crate) struct Parser {
     buffer: Vec<u8>,
     frame: Frame,
     has_data: bool,
-    is_unbounded: bool,
 }
 
 impl Parser {
@@ -48,7 +47,7 @@ impl Parser {
             self.line(line.trim_end_matches('\r'), out);
         }
         self.buffer.drain(..start);
-        if !self.is_unbounded && self.buffer.len() + self.frame.data.len() > FRAME_BYTES_MAX {
+        if self.buffer.len() + self.frame.data.len() > FRAME_BYTES_MAX {
             return Err(SseError::Garbled("an event is too large"));
         }
         Ok(())
@@ -96,12 +95,6 @@ impl Frames {
             ready: std::collections::VecDeque::new(),
             is_complete: false,
         }
-    }
-
-    /// Lifts the limit on a frame, for events that stand for whole response bodies.
-    pub(crate) const fn unbounded(mut self) -> Self {
-        self.parser.is_unbounded = true;
-        self
     }
 
     /// The next frame. Cancellation safe.

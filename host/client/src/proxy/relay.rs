@@ -7,29 +7,29 @@ use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt as _;
-use quorate_types::attestation::AttemptFailure;
-use quorate_types::http::HandedCall;
 use quorate_types::passthrough::{
     HEADER_REFUSED, Headers, RequestHead, ResponseHead, drop_hop_by_hop, header_text,
 };
-use quorate_types::text::{error_chain, printable};
-use quorate_types::worker::{OutputPart, WorkerCall};
+use quorate_types::text::printable;
+use quorate_types::worker::WorkerCall;
+use quorate_worker::{Failure, Fault, Source, Start};
 use reqwest::Response;
 use reqwest::header::TRANSFER_ENCODING;
 use tokio::task::yield_now;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use super::channel::Channel;
 use super::upstream::{Upstream, UpstreamError};
-use crate::error::ClientError;
+use crate::client::Client;
 use crate::http::retry::HttpRequest;
-use crate::worker_loop::persist::{OnOutage, has_ended, load, persist, persist_upload};
+use crate::worker_loop::channel::fault_of;
+use crate::worker_loop::core::Port;
 
 /// The largest part, bytes. Even with every byte escaped, it fits the 1 MiB that proxies often allow
 /// a request. The upstream is not read while this much is unsent.
 const PART_BYTES_MAX: usize = 128 << 10;
 /// The time to read a streamed body, which may have 64 MiB.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+const BODY_RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The longest silence within the body of a refusal, for which its request waits before it moves on.
 const REFUSAL_IDLE_MAX: Duration = Duration::from_secs(1);
 /// The part of an error's body that the caller of an ordinary call is shown, bytes.
@@ -45,61 +45,67 @@ enum RelayError {
     /// The upstream has answered an ordinary call, which has no status, with a failure.
     #[error("the upstream answered {status}: {excerpt}")]
     Status { status: u16, excerpt: String },
-    #[error("cannot pass the upstream's response on: {}", error_chain(.0))]
-    Node(#[from] ClientError),
+    #[error("cannot pass the upstream's response on: {0}")]
+    Node(Fault),
+    #[error("the call has ended")]
+    Ended,
 }
 
-pub(super) struct Relay {
-    channel: Arc<Channel>,
+impl RelayError {
+    fn of(fault: Fault) -> Self {
+        if fault.has_ended() { Self::Ended } else { Self::Node(fault) }
+    }
+}
+
+/// Serves a call until it ends. That drops the future, which closes the upstream's connection.
+pub(super) async fn run(client: Client, upstream: Arc<Upstream>, start: Start, port: Port) {
+    let Source::Call(call, head) = start.source else { unreachable!("a proxy takes no tasks") };
+    let relay = Relay {
+        client,
+        upstream,
+        port: &port,
+        call,
+        head: head.map(|head| *head),
+        input: start.input,
+    };
+    port.run(relay.serve()).await;
+}
+
+struct Relay<'a> {
+    client: Client,
     upstream: Arc<Upstream>,
-    call: WorkerCall,
+    port: &'a Port,
+    call: Arc<WorkerCall>,
     /// Absent from an ordinary call.
     head: Option<RequestHead>,
+    input: Bytes,
 }
 
-impl Relay {
-    pub(super) fn new(channel: Arc<Channel>, upstream: Arc<Upstream>, handed: HandedCall) -> Self {
-        Self { channel, upstream, call: handed.call, head: handed.http }
-    }
-
-    /// Serves the call until its deadline. Dropping the future closes the upstream's connection.
-    pub(super) async fn run(self) {
-        timeout(Duration::from_millis(self.call.deadline_ms), self.serve()).await.ok();
-    }
-
-    /// Tells the node that the request never started, so that any method may go to another agent.
-    async fn hand_back(&self, reason: &str) {
-        let defer = || self.channel.client.defer_call(self.call.id, Duration::ZERO, reason);
-        if let Err(error) = persist("hand a call back", defer).await {
-            tracing::debug!(call = %self.call.id, %error, "the call was not handed back");
-        }
-    }
-
-    async fn serve(&self) {
+impl Relay<'_> {
+    async fn serve(self) -> Result<Bytes, Failure> {
+        // A request that never started may go to another agent, whatever its method.
+        let hand_back = |reason: String| Failure::deferred(reason, Duration::ZERO);
         if !self.upstream.is_available() {
-            return self.hand_back("the upstream is unavailable").await;
+            return Err(hand_back("the upstream is unavailable".to_owned()));
         }
-        let Err(error) = self.forward().await else { return };
+        let Err(error) = self.forward().await else { return Ok(Bytes::new()) };
 
-        let retry = match &error {
+        let reason = error.to_string();
+        Err(match error {
             RelayError::Upstream(UpstreamError::NotConnected(_)) => {
-                self.upstream.set_unavailable(&error);
-                return self.hand_back(&error.to_string()).await;
+                self.upstream.set_unavailable(&reason);
+                hand_back(reason)
             }
             // The caller has gone.
-            RelayError::Node(cause) if has_ended(cause) => return,
-            RelayError::Upstream(UpstreamError::BadRequest(_)) => false,
-            RelayError::Status { status, .. } => *status >= 500,
+            RelayError::Ended => return Ok(Bytes::new()),
+            RelayError::Upstream(UpstreamError::BadRequest(_)) => Failure::permanent(reason),
+            RelayError::Status { status, .. } if status < 500 => Failure::permanent(reason),
             // This only blames the agent. The node never repeats a call that is not idempotent.
-            RelayError::Upstream(_) | RelayError::Input(_) | RelayError::Node(_) => true,
-        };
-        tracing::warn!(call = %self.call.id, %error, "request failed");
-
-        let failure = AttemptFailure { error: error.to_string(), retry };
-        let reply = || self.channel.client.reply(self.call.id, Err(failure.clone()));
-        if let Err(error) = persist("reply", reply).await {
-            tracing::debug!(call = %self.call.id, %error, "the failure was not delivered");
-        }
+            RelayError::Upstream(_)
+            | RelayError::Status { .. }
+            | RelayError::Input(_)
+            | RelayError::Node(_) => Failure::retryable(reason),
+        })
     }
 
     async fn forward(&self) -> Result<(), RelayError> {
@@ -111,7 +117,7 @@ impl Relay {
             mark_as_refusal(&mut head);
             body.idle_timeout = body.idle_timeout.min(REFUSAL_IDLE_MAX);
             // With its head, the request can move on even if the body fails.
-            self.send_part(Some(head), 0, Bytes::new(), false).await?;
+            self.send_part(Some(head), Bytes::new(), false).await?;
             return self.stream(None, body).await;
         }
 
@@ -122,17 +128,20 @@ impl Relay {
     }
 
     async fn input(&self) -> Result<Bytes, RelayError> {
-        let client = &self.channel.client;
         let Some(size) = self.head.as_ref().and_then(|head| head.streamed_bytes) else {
-            let input = load(client, self.call.input.clone(), OnOutage::Wait).await;
-            return input.map_err(|error| RelayError::Input(error.to_string()));
+            return Ok(self.input.clone());
         };
 
-        let read = || {
-            let request = HttpRequest::get(&["v1", "calls", &self.call.id.to_string(), "body"]);
-            client.send_for_bytes(request.timeout(BODY_TIMEOUT))
+        let request = HttpRequest::get(&["v1", "calls", &self.call.id.to_string(), "body"]);
+        let body = loop {
+            let read = self.client.send_for_bytes(request.clone().timeout(BODY_TIMEOUT)).await;
+            match read.map_err(|error| fault_of(&error)) {
+                Ok((body, _url)) => break body,
+                Err(fault) if fault.is_transient() => sleep(BODY_RETRY_PAUSE).await,
+                Err(fault) => return Err(RelayError::Input(fault.to_string())),
+            }
         };
-        let (body, _url) = persist("read the body of a request", read).await?;
+
         // A proxy in between can hide that the node has cut the body short.
         if body.len() as u64 != size {
             return Err(RelayError::Input(format!("got {} of {size} bytes", body.len())));
@@ -161,7 +170,6 @@ impl Relay {
         mut head: Option<ResponseHead>,
         mut body: Body,
     ) -> Result<(), RelayError> {
-        let mut offset = 0;
         loop {
             if head.is_none() {
                 body.wait_for_data().await;
@@ -177,18 +185,16 @@ impl Relay {
 
             self.upstream.note_answer();
             let chunk = body.take_part();
-            let size = chunk.len() as u64;
             let end = body.is_complete && body.unsent.is_empty();
             tokio::select! {
                 biased;
-                sent = self.send_part(head.take(), offset, chunk, end) => sent?,
+                sent = self.send_part(head.take(), chunk, end) => sent?,
                 never = body.read_ahead() => match never {},
             }
 
             if end {
                 return Ok(());
             }
-            offset += size;
         }
     }
 
@@ -196,24 +202,16 @@ impl Relay {
     async fn send_part(
         &self,
         head: Option<ResponseHead>,
-        offset: u64,
         chunk: Bytes,
         end: bool,
-    ) -> Result<(), ClientError> {
-        const ACTION: &str = "send a part of a response";
-        let client = &self.channel.client;
-        let id = self.call.id;
+    ) -> Result<(), RelayError> {
+        self.port.with(|worker, job| {
+            worker.response(job).map(|response| response.send(head, chunk, end))
+        });
 
-        if self.head.is_some() {
-            let part = OutputPart { offset, bytes: chunk };
-            persist_upload(ACTION, || self.channel.respond(id, head.as_ref(), &part, end)).await
-        } else if end {
-            persist_upload(ACTION, || client.reply_from(id, offset, chunk.clone())).await
-        } else if chunk.is_empty() {
-            Ok(())
-        } else {
-            persist_upload(ACTION, || client.write_call_output(id, offset, chunk.clone())).await
-        }
+        let accepted =
+            |port: &Port| port.with(|worker, job| Some(worker.response(job)?.accepted()));
+        self.port.until(accepted).await.ok_or(RelayError::Ended)?.map_err(RelayError::of)
     }
 }
 

@@ -7,16 +7,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::capture_connection;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use quorate_types::parse;
 use quorate_types::passthrough::{RequestHead, check_path, drop_hop_by_hop, header_bytes};
 use quorate_types::text::error_chain;
-use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, HOST, HeaderName, HeaderValue};
-use reqwest::{Method, Request, Response, Url};
+use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_LENGTH, HOST, HeaderName, HeaderValue};
+use reqwest::{Body, Method, Request, Response, Url};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::InvalidSetting;
+use super::connector::Connector;
 use crate::http::tls;
 
 /// Connecting takes milliseconds on a LAN, and a lost SYN is resent after 1 s.
@@ -96,14 +101,13 @@ pub(super) enum UpstreamError {
 
 impl UpstreamError {
     pub(super) fn cut(error: reqwest::Error) -> Self {
-        Self::Cut(root_cause(error))
+        Self::Cut(root_cause(&error))
     }
 }
 
 /// The outer layers of the error only repeat that a request has failed.
-fn root_cause(error: reqwest::Error) -> String {
-    let error = error.without_url();
-    let mut cause: &dyn std::error::Error = &error;
+fn root_cause(error: &dyn std::error::Error) -> String {
+    let mut cause = error;
     while let Some(source) = cause.source() {
         cause = source;
     }
@@ -120,7 +124,7 @@ pub(super) enum Availability {
 /// An HTTP server.
 #[derive(Debug)]
 pub struct Upstream {
-    http: reqwest::Client,
+    http: Client<HttpsConnector<Connector>, Body>,
     base: Url,
     credential: Option<Credential>,
     health: Option<Url>,
@@ -137,25 +141,18 @@ impl Upstream {
         let base = base_url(&options.url)?;
         let health = options.health_path.map(|path| page_url(&base, &path)).transpose()?;
 
-        let setup = |error: &dyn std::error::Error| InvalidSetting(error_chain(error));
         let tls =
             if base.scheme() == "https" { tls::system_config() } else { tls::tls_config(None) };
-        let http = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls.map_err(|error| setup(&error))?)
-            .http1_only()
-            .no_proxy()
-            .no_gzip()
-            .no_brotli()
-            .no_deflate()
-            .no_zstd()
-            .redirect(reqwest::redirect::Policy::none())
-            .retry(reqwest::retry::never())
-            .tcp_nodelay(true)
-            .connect_timeout(CONNECT_TIMEOUT)
+        let connector = HttpsConnectorBuilder::new()
+            .with_tls_config(tls.map_err(|error| InvalidSetting(error_chain(&error)))?)
+            .https_or_http()
+            .enable_http1()
+            .wrap_connector(Connector::new(CONNECT_TIMEOUT));
+        let http = Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
             .pool_idle_timeout(POOL_IDLE_MAX)
             .pool_max_idle_per_host(if options.reuses_connections { usize::MAX } else { 0 })
-            .build()
-            .map_err(|error| setup(&error))?;
+            .build(connector);
 
         Ok(Self {
             http,
@@ -228,14 +225,29 @@ impl Upstream {
         if let Some(Credential { name, value }) = &self.credential {
             request.headers_mut().insert(name, value.clone());
         }
+        request.headers_mut().entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
+        let request = hyper::Request::<Body>::try_from(request);
+        let mut request = request.map_err(|error| UpstreamError::BadRequest(root_cause(&error)))?;
 
-        self.http.execute(request).await.map_err(|error| {
-            if error.is_connect() {
-                UpstreamError::NotConnected(root_cause(error))
-            } else {
-                UpstreamError::cut(error)
+        // The connector's own timeout covers neither the name's lookup nor the TLS handshake.
+        let connection = capture_connection(&mut request);
+        let no_connection = async {
+            sleep(CONNECT_TIMEOUT).await;
+            connection.connection_metadata().is_none()
+        };
+        let response = tokio::select! {
+            biased;
+            response = self.http.request(request) => response,
+            true = no_connection => return Err(UpstreamError::NotConnected("timed out".to_owned())),
+        };
+
+        match response {
+            Ok(response) => Ok(response.map(Body::wrap).into()),
+            Err(error) if error.is_connect() => {
+                Err(UpstreamError::NotConnected(root_cause(&error)))
             }
-        })
+            Err(error) => Err(UpstreamError::Cut(root_cause(&error))),
+        }
     }
 
     /// Reads a metrics page. Any status but 2xx is a failure.
@@ -252,7 +264,7 @@ impl Upstream {
             }
 
             let mut page = Vec::new();
-            while let Some(chunk) = response.chunk().await.map_err(root_cause)? {
+            while let Some(chunk) = response.chunk().await.map_err(|error| root_cause(&error))? {
                 page.extend_from_slice(&chunk);
                 if page.len() > PAGE_BYTES_MAX {
                     return Err(format!("the page is larger than {PAGE_BYTES_MAX} bytes"));

@@ -20,6 +20,7 @@ impl Backoff {
     pub(super) fn defer(&mut self, id: u64, response: &ServerFrame, deadline: Instant) -> bool {
         let (ServerFrame::Kv(_, Err(RequestError::Busy { retry_after_ms, .. }))
         | ServerFrame::Submitted(_, Err(RequestError::Busy { retry_after_ms, .. }))
+        | ServerFrame::Broadcast(_, Err(RequestError::Busy { retry_after_ms, .. }))
         | ServerFrame::Called(_, Err(RequestError::Busy { retry_after_ms, .. }))) = response
         else {
             return false;
@@ -42,7 +43,9 @@ impl Backoff {
 /// The timeout in a request that may be retried, milliseconds.
 pub(super) fn timeout_ms(frame: &mut ClientFrame) -> Option<&mut u64> {
     match frame {
-        ClientFrame::Kv { header, .. } | ClientFrame::Submit { header, .. } => Some(&mut header.1),
+        ClientFrame::Kv { header, .. }
+        | ClientFrame::Submit { header, .. }
+        | ClientFrame::Broadcast { header, .. } => Some(&mut header.1),
         ClientFrame::Call { spec, .. } => Some(&mut spec.deadline_ms),
         ClientFrame::Read { .. }
         | ClientFrame::KeepAlive { .. }

@@ -174,7 +174,7 @@ impl Client {
     }
 }
 
-async fn read(response: Response) -> Answer {
+pub(crate) async fn read(response: Response) -> Answer {
     let url = response.url().clone();
     OpenResponse { response, url }.read_error().await
 }
@@ -184,12 +184,6 @@ fn refusal(answer: &Answer) -> DialOutcome {
         // A proxy's error page may be gone at the next attempt.
         return DialOutcome::Retryable(answer.garbled("instead of the native stream"));
     };
-    if problem.kind == ProblemKind::MethodNotAllowed {
-        let detail = "a proxy did not pass the upgrade to the native stream on, and the node is too \
-                      old to serve the stream over plain HTTP";
-        let next = "let the proxy pass the Upgrade and Connection headers, or upgrade the node";
-        return DialOutcome::Rejected(Problem::new(ProblemKind::Invalid, detail, next).into());
-    }
     if matches!(answer.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
         return DialOutcome::Retryable(problem.into());
     }
@@ -197,7 +191,7 @@ fn refusal(answer: &Answer) -> DialOutcome {
 }
 
 /// The I/O error behind a failed request, so that callers can match on its kind.
-fn io_cause(error: reqwest::Error) -> io::Error {
+pub(crate) fn io_cause(error: reqwest::Error) -> io::Error {
     let causes = std::iter::successors(error.source(), |cause| (*cause).source());
     let found = causes.filter_map(|cause| cause.downcast_ref::<io::Error>()).last();
     let found = found.map(|cause| io::Error::new(cause.kind(), cause.to_string()));

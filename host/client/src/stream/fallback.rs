@@ -151,6 +151,7 @@ const fn key_of(frame: &ClientFrame) -> (Key, bool) {
         | ClientFrame::Submit { header: (id, _), .. }
         | ClientFrame::Exchange { header: (id, _), .. }
         | ClientFrame::Proxy { header: (id, _), .. }
+        | ClientFrame::Broadcast { header: (id, _), .. }
         | ClientFrame::Call { id, .. }
         | ClientFrame::Watch { id, .. } => (Key::Request(*id), false),
         ClientFrame::Cancel { id } | ClientFrame::Unwatch { id } => (Key::Request(*id), true),

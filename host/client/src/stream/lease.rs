@@ -8,11 +8,13 @@ use quorate_types::kv::{
     OperationResult, Revision, Value, WatchTarget,
 };
 use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::stream_protocol::ClientFrame;
 use quorate_types::{RequestError, Token};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
+use super::held_locks::{Holding, Status};
 use super::{KvStream, StreamSession};
 use crate::error::ClientError;
 
@@ -55,13 +57,24 @@ impl From<Duration> for LeaseOptions {
     }
 }
 
+/// The time until which a lease is sure to last, or `None` once it may have ended.
+#[derive(Clone, Debug)]
+pub(super) struct Validity(watch::Receiver<Option<Instant>>);
+
+impl Validity {
+    /// Reads the clock, because a process that was frozen may not have run its keepalive task yet.
+    pub(super) fn has_ended(&self) -> bool {
+        self.0.borrow().is_none_or(|until| until <= Instant::now())
+    }
+}
+
 /// A lease that is kept alive until this guard is dropped or, if bound, its connection ends.
 #[derive(Debug)]
 pub struct SessionLease {
     session: StreamSession,
     namespace: String,
     lease: LeaseId,
-    lost: watch::Receiver<bool>,
+    validity: Validity,
     keepalive_task: JoinHandle<()>,
     /// Tells that task which connection the lease ends with. Empty once the lease is bound.
     on_bound: Option<oneshot::Sender<watch::Receiver<()>>>,
@@ -86,17 +99,17 @@ impl StreamSession {
             connection.changed().await.ok();
             Some(())
         };
-        let (lost_sender, lost) = watch::channel(false);
+        let (valid_until, validity) = watch::channel(Some(since + safe_part(ttl)));
         let (session, task_namespace) = (self.clone(), namespace.to_owned());
         let keepalive_task = tokio::spawn(async move {
             tokio::select! {
-                () = session.keepalive_loop(lease, ttl, since) => {}
+                () = session.keepalive_loop(lease, ttl, &valid_until) => {}
                 // The node revokes the lease. Querying its status would not be enough, because a
                 // keepalive could overtake the revocation.
                 Some(()) = disconnected => {}
-                () = lost_sender.closed() => {}
+                () = valid_until.closed() => {}
             }
-            lost_sender.send_replace(true);
+            valid_until.send_replace(None);
             // The guard was dropped, or the node may be partitioned and not have revoked the lease.
             // If this request fails too, the lease expires.
             session.revoke(&task_namespace, lease).await.ok();
@@ -107,7 +120,7 @@ impl StreamSession {
             session: self.clone(),
             namespace,
             lease,
-            lost,
+            validity: Validity(validity),
             keepalive_task,
             on_bound,
         };
@@ -117,10 +130,13 @@ impl StreamSession {
         Ok(lease)
     }
 
-    /// Sends keepalives until the lease has ended or has nearly expired unconfirmed. The margin
-    /// lets the holder stop before its successor starts. `since` is when the grant was requested.
-    async fn keepalive_loop(&self, lease: LeaseId, ttl: Duration, mut since: Instant) {
-        let safe_ttl = ttl - ttl / 10;
+    /// Sends keepalives until the lease has ended or has nearly expired unconfirmed.
+    async fn keepalive_loop(
+        &self,
+        lease: LeaseId,
+        ttl: Duration,
+        valid_until: &watch::Sender<Option<Instant>>,
+    ) {
         let renew = || async {
             tokio::time::sleep(ttl / KEEPALIVES_PER_TTL).await;
             loop {
@@ -134,14 +150,20 @@ impl StreamSession {
                 }
             }
         };
-        while let Ok(Some(sent)) = tokio::time::timeout_at(since + safe_ttl, renew()).await {
-            since = sent;
+
+        let mut deadline = *valid_until.borrow();
+        while let Some(until) = deadline {
+            let sent = tokio::time::timeout_at(until, renew()).await.ok().flatten();
+            deadline = sent.map(|sent| sent + safe_part(ttl));
+            valid_until.send_replace(deadline);
         }
     }
 
     /// Waits for a lock in FIFO order, and holds it until the guard is released or the lease is
     /// lost. A waiter keeps its place if the connection breaks, unless its lease is to end with the
     /// connection and has a TTL of more than a minute.
+    ///
+    /// In a workflow, hold the lock inside one step. A step, child or wait under it pauses the run.
     ///
     /// ```no_run
     /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
@@ -213,7 +235,9 @@ impl StreamSession {
             }
             match token.map_err(|_elapsed| no_answer())? {
                 Ok(Some(token)) => {
-                    return Ok(LockGuard { lease, kind, name: name.to_owned(), token });
+                    let validity = (kind == LockKind::Lock).then(|| lease.validity.clone());
+                    let holding = Holding::begin(name, validity);
+                    return Ok(LockGuard { holding, lease, kind, name: name.to_owned(), token });
                 }
                 Ok(None) => return Err(self.give_up(lease, (kind, name), options).await),
                 // The node may report the lost lease first.
@@ -312,6 +336,11 @@ impl StreamSession {
     }
 }
 
+/// The margin lets the holder of a lease stop before its successor starts.
+fn safe_part(ttl: Duration) -> Duration {
+    ttl - ttl / 10
+}
+
 async fn sleep_until_or_forever(until: Option<Instant>) {
     match until {
         Some(until) => tokio::time::sleep_until(until).await,
@@ -338,9 +367,9 @@ impl SessionLease {
 
     /// Waits until the lease has ended or may have ended.
     pub async fn lost(&self) {
-        let mut lost = self.lost.clone();
+        let mut valid_until = self.validity.0.clone();
         // An error means that the keepalive task is gone, so the lease is lost too.
-        let _lost_or_gone = lost.wait_for(|lost| *lost).await;
+        let _lost_or_gone = valid_until.wait_for(Option::is_none).await;
     }
 
     /// Ends the lease. If the request fails, the lease expires after its TTL.
@@ -350,11 +379,22 @@ impl SessionLease {
         self.keepalive_task.abort();
         Ok(())
     }
+
+    /// Like [`Self::revoke`], and returns whether `check` found the lease holding its lock.
+    async fn revoke_after(self, check: KvOperation) -> Result<bool, ClientError> {
+        let operations = vec![check, KvOperation::Revoke(self.lease)];
+        let results = self.session.kv(&self.namespace, operations).await?;
+        self.session.notify(ClientFrame::Unbind { lease: self.lease }).await;
+        self.keepalive_task.abort();
+
+        Ok(matches!(results.first(), Some(Ok(OperationResult::Seat(LockStatus::Holds { .. })))))
+    }
 }
 
-/// A held lock.
+/// A held lock. Dropping the guard releases it too, but only [`Self::release`] can report its loss.
 #[derive(Debug)]
 pub struct LockGuard {
+    holding: Holding,
     lease: SessionLease,
     kind: LockKind,
     name: String,
@@ -373,8 +413,26 @@ impl LockGuard {
     }
 
     /// Releases the lock. If the request fails, the lock is released when its lease expires.
+    ///
+    /// Fails with a conflict if the lock was lost, so that another holder may have run meanwhile.
     pub async fn release(self) -> Result<(), ClientError> {
-        self.lease.revoke().await
+        let Self { holding, lease, kind, name, .. } = self;
+
+        // A lease that has ended here is revoked in the background, so an outage delays no error.
+        if !lease.validity.has_ended() {
+            let act = LockOp::Withdraw;
+            let check = KvOperation::Seat { kind, name: name.clone(), lease: lease.lease, act };
+            let released = lease.revoke_after(check).await;
+
+            if !matches!(released, Ok(false)) {
+                holding.end(Status::Released);
+                return released.map(drop);
+            }
+        }
+
+        holding.end(Status::LostAtRelease);
+        let what = format!("lock `{name}` was lost before its release, so others may have held it");
+        Err(Problem::from(RequestError::Conflict(what)).into())
     }
 }
 
@@ -403,7 +461,7 @@ impl Campaign {
 
     /// Gives up the leadership. If the request fails, the leadership ends when its lease expires.
     pub async fn resign(self) -> Result<(), ClientError> {
-        self.0.release().await
+        self.0.lease.revoke().await
     }
 }
 

@@ -36,6 +36,7 @@ pub(super) fn has_no_quorum(response: &ServerFrame) -> bool {
         }
         ServerFrame::Kv(_, Ok(_))
         | ServerFrame::Called(..)
+        | ServerFrame::Broadcast(..)
         | ServerFrame::Proxy(..)
         | ServerFrame::Read(_, Ok(_))
         | ServerFrame::Renewed(_, Ok(_))

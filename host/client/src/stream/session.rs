@@ -391,7 +391,9 @@ impl SessionTask {
                 | ServerFrame::Submitted(id, _)
                 | ServerFrame::Exchanged(id, _) => *id,
                 // A call needs no quorum, and so says nothing about it.
-                ServerFrame::Called(id, _) | ServerFrame::Proxy(id, _) => {
+                ServerFrame::Called(id, _)
+                | ServerFrame::Broadcast(id, _)
+                | ServerFrame::Proxy(id, _) => {
                     self.respond(*id, Ok(response));
                     continue;
                 }

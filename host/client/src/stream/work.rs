@@ -1,20 +1,23 @@
-//! Calls and a worker's exchanges on the native stream. Dropping a request's future cancels it.
+//! Calls, broadcasts and a worker's exchanges on the native stream. Dropping a request's future cancels it.
 
 use std::time::Duration;
 
+use quorate_types::error::check_size;
 use quorate_types::http::{DEADLINE_MS_MAX, Exchange, Exchanged};
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::problem::Problem;
 use quorate_types::routing::CallHints;
-use quorate_types::stream_protocol::{
-    CallOutput, ClientFrame, ProxyAnswer, ProxyRequest, ServerFrame, permits_for,
-};
+use quorate_types::stream_protocol::{CallOutput, ClientFrame, ServerFrame, permits_for};
+use quorate_types::swarm::{BroadcastReport, Envelope, Gather, Recipients};
 use quorate_types::view::CallSpec;
 use quorate_types::{AgentId, RequestError};
+use tokio::sync::SemaphorePermit;
+use tokio::task::coop::unconstrained;
 
 use super::StreamSession;
 use super::session::Command;
 use crate::agents::calls::{CallOptions, CallReply, CallRequest};
+use crate::agents::swarms::Message;
 use crate::error::ClientError;
 use crate::worker::exchange::wait_of;
 
@@ -51,17 +54,9 @@ impl StreamSession {
         call: &CallRequest,
         options: &CallOptions,
     ) -> Result<CallReply, ClientError> {
-        let bytes = call.body.len();
-        quorate_types::error::check_size("the body of a call", bytes, CALL_BYTES_MAX)
-            .map_err(rejected)?;
-        let started = tokio::time::Instant::now();
-        let permit = self.0.call_permits.acquire_many(permits_for(bytes));
-        let Ok(Ok(_permit)) = tokio::time::timeout(call.deadline, permit).await else {
-            let what = "the table of this session's calls".to_owned();
-            return Err(rejected(RequestError::Busy { what, retry_after_ms: 50 }));
-        };
-        let (left, trace) =
-            (call.deadline.saturating_sub(started.elapsed()), self.0.client.request_trace());
+        let (_permit, left) = self.admit("the body of a call", &call.body, call.deadline).await?;
+        let trace = self.0.client.request_trace();
+
         let frame = |(id, deadline_ms)| {
             let CallRequest {
                 namespace, capabilities, content_type, body, idempotent, key, ..
@@ -89,6 +84,73 @@ impl StreamSession {
         Ok(CallReply { body, agent, policy_epoch, attempts, trace })
     }
 
+    /// Like [`Client::broadcast`](crate::Client::broadcast), with many messages in flight on one
+    /// connection. If the connection breaks, those fail and are not sent again.
+    ///
+    /// ```no_run
+    /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// use quorate_types::swarm::Gather;
+    /// let session = client.connect_stream().await?;
+    /// let prices = ["41", "42", "43"].map(quorate_client::Message::new);
+    /// let sent = prices.iter().map(|price| session.broadcast("traders", price, Gather::Nothing));
+    /// futures::future::try_join_all(sent).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn broadcast(
+        &self,
+        swarm: &str,
+        message: &Message,
+        gather: Gather,
+    ) -> Result<BroadcastReport, ClientError> {
+        // If the runtime made this future yield, a later message would overtake it.
+        unconstrained(self.send_broadcast(swarm, message, gather)).await
+    }
+
+    async fn send_broadcast(
+        &self,
+        swarm: &str,
+        message: &Message,
+        gather: Gather,
+    ) -> Result<BroadcastReport, ClientError> {
+        let Message { namespace, capability, content_type, body, deadline, consistency } =
+            message.clone();
+        let (_permit, left) = self.admit("the body of a message", &body, deadline).await?;
+
+        let envelope = Box::new(Envelope {
+            namespace,
+            to: Recipients::Swarm(swarm.to_owned(), gather),
+            capability,
+            content_type,
+            body,
+            trace: self.0.client.request_trace(),
+            parent: None,
+        });
+        let frame = |header| ClientFrame::Broadcast { header, envelope, consistency };
+
+        let ServerFrame::Broadcast(_, result) = self.send_cancellable(left, frame).await? else {
+            return Err(self.wrong_frame());
+        };
+        result.map_err(rejected)
+    }
+
+    /// Waits until the node would admit a body. Also returns the part of `deadline` that is left.
+    async fn admit(
+        &self,
+        what: &str,
+        body: &[u8],
+        deadline: Duration,
+    ) -> Result<(SemaphorePermit<'_>, Duration), ClientError> {
+        check_size(what, body.len(), CALL_BYTES_MAX).map_err(rejected)?;
+
+        let started = tokio::time::Instant::now();
+        let permit = self.0.call_permits.acquire_many(permits_for(body.len()));
+        let Ok(Ok(permit)) = tokio::time::timeout(deadline, permit).await else {
+            let what = "the table of this session's calls".to_owned();
+            return Err(rejected(RequestError::Busy { what, retry_after_ms: 50 }));
+        };
+        Ok((permit, deadline.saturating_sub(started.elapsed())))
+    }
+
     /// Like [`Client::exchange`](crate::Client::exchange). Exchanges may overlap, so a worker can keep
     /// one waiting for work while others, with `max` 0, carry its reports.
     pub async fn exchange(
@@ -106,27 +168,6 @@ impl StreamSession {
         let ServerFrame::Exchanged(_, result) = self.send_cancellable(timeout, frame).await? else {
             return Err(self.wrong_frame());
         };
-        result.map_err(rejected)
-    }
-
-    /// Sends a proxy's request, which may `wait` at the node. Fails at once if the connection breaks,
-    /// or has ever broken.
-    pub(crate) async fn proxy(
-        &self,
-        request: ProxyRequest,
-        wait: Duration,
-    ) -> Result<ProxyAnswer, ClientError> {
-        let deadline_ms = u64::try_from(self.0.timeout.as_millis()).unwrap_or(DEADLINE_MS_MAX);
-        let frame = |(id, _timeout_ms)| ClientFrame::Proxy { header: (id, deadline_ms), request };
-
-        let mut disconnected = self.0.disconnected.clone();
-        let answer = tokio::select! {
-            // An answer that has arrived may have calls, which are handed out only once.
-            biased;
-            answer = self.send_cancellable(wait + self.0.timeout, frame) => answer?,
-            _broken = disconnected.changed() => return Err(call_in_doubt()),
-        };
-        let ServerFrame::Proxy(_, result) = answer else { return Err(self.wrong_frame()) };
         result.map_err(rejected)
     }
 
@@ -157,18 +198,18 @@ fn rejected(error: RequestError) -> ClientError {
 
 /// Whether a frame that the node may have run can be sent again.
 pub(super) fn is_repeatable(frame: &ClientFrame) -> bool {
-    if let ClientFrame::Call { spec, .. } = frame {
-        return spec.idempotent;
-    }
-    // A proxy repeats its request over HTTP.
-    !matches!(frame, ClientFrame::Proxy { .. })
+    let is_unsafe_call = matches!(frame, ClientFrame::Call { spec, .. } if !spec.idempotent);
+    !is_unsafe_call && !matches!(frame, ClientFrame::Broadcast { .. })
 }
 
 /// Whether a frame starts something that can wait for long, and can be cancelled.
 pub(super) const fn is_work(frame: &ClientFrame) -> bool {
     matches!(
         frame,
-        ClientFrame::Call { .. } | ClientFrame::Exchange { .. } | ClientFrame::Proxy { .. }
+        ClientFrame::Call { .. }
+            | ClientFrame::Broadcast { .. }
+            | ClientFrame::Exchange { .. }
+            | ClientFrame::Proxy { .. }
     )
 }
 

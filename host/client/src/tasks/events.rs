@@ -41,8 +41,7 @@ pub struct TaskEventStream {
 
 impl Client {
     /// Reads a task's events after the offset `after`, or from the oldest with 0. With `follow`, the
-    /// stream goes on until the task ends. An expired offset is a `Compacted` error. Needs feature
-    /// level 26.
+    /// stream goes on until the task ends. An expired offset is a `Compacted` error.
     pub async fn task_events(
         &self,
         id: TaskId,

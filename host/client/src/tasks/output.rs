@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_types::http::{OutputChunk, TaskResponse};
+use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::view::TaskView;
 use quorate_types::{Payload, TaskId};
 
@@ -19,7 +20,8 @@ pub enum OutputEvent {
         /// The attempt, from 1.
         attempt: u32,
         /// The number of the attempt's bytes before `data`. After earlier output, 0 means that a new
-        /// attempt has started over.
+        /// attempt has started over, which only a reader [with restarts](TaskOutput::with_restarts)
+        /// sees.
         offset: u64,
         /// The bytes.
         data: Bytes,
@@ -35,6 +37,7 @@ pub struct TaskOutput {
     reader: ReconnectingReader,
     id: TaskId,
     position: Option<Position>,
+    handles_restarts: bool,
     ended: bool,
 }
 
@@ -47,7 +50,7 @@ struct Position {
 
 impl Client {
     /// Follows a task's output. A task that has completed, or that streams nothing, gives its whole
-    /// result. Needs feature level 18.
+    /// result. If another attempt starts over after the first chunk, the stream ends with a conflict.
     ///
     /// ```no_run
     /// # async fn run(client: quorate_client::Client, id: quorate_types::TaskId) -> Result<(), quorate_client::ClientError> {
@@ -61,11 +64,18 @@ impl Client {
     /// ```
     pub async fn follow(&self, id: TaskId) -> Result<TaskOutput, ClientError> {
         let reader = ReconnectingReader::open(self, request(id, None)).await?;
-        Ok(TaskOutput { reader, id, position: None, ended: false })
+        Ok(TaskOutput { reader, id, position: None, handles_restarts: false, ended: false })
     }
 }
 
 impl TaskOutput {
+    /// Goes on when another attempt starts over. The reader must then discard what it has, at each
+    /// chunk whose offset is 0.
+    #[must_use]
+    pub fn with_restarts(self) -> Self {
+        Self { handles_restarts: true, ..self }
+    }
+
     /// The next event, or `None` after [`OutputEvent::End`] or an error.
     pub async fn next(&mut self) -> Option<Result<OutputEvent, ClientError>> {
         if self.ended {
@@ -86,18 +96,39 @@ impl TaskOutput {
                     let Payload::Inline(data) = chunk else {
                         return Err(self.reader.malformed("a chunk of output is a blob"));
                     };
+                    self.check_restart(attempt, offset)?;
+
                     let end = offset.saturating_add(data.len() as u64);
                     self.position = Some(Position { attempt, offset: end });
                     return Ok(OutputEvent::Chunk { attempt, offset, data });
                 }
                 "task" => {
                     let task = self.reader.json::<TaskResponse>(&frame)?.task;
+                    // An empty result has no chunk that would show the restart.
+                    if task.result == Some(Payload::Inline(Bytes::new())) {
+                        self.check_restart(task.attempts, 0)?;
+                    }
                     return Ok(OutputEvent::End(Box::new(task)));
                 }
                 // A newer node may send other events.
                 _other => {}
             }
         }
+    }
+
+    /// Fails if the output goes on from an `offset` that the reader has passed.
+    fn check_restart(&self, attempt: u32, offset: u64) -> Result<(), ClientError> {
+        if self.handles_restarts || self.position.is_none_or(|read| read.offset <= offset) {
+            return Ok(());
+        }
+
+        let detail = format!(
+            "the output of task {} started over in attempt {attempt}, so the part that was read is \
+             void",
+            self.id
+        );
+        let next = "follow the task again, or use `with_restarts` and start over at the offset 0";
+        Err(Problem::new(ProblemKind::Conflict, detail, next).into())
     }
 }
 
@@ -142,7 +173,8 @@ mod tests {
             requests
         };
         let follow = async {
-            let mut output = client.follow(TaskId::new(0, 1)).await.expect("connected");
+            let output = client.follow(TaskId::new(0, 1)).await.expect("connected");
+            let mut output = output.with_restarts();
             for (attempt, offset, text) in [(1, 0, "ab"), (1, 2, "é"), (2, 0, "c")] {
                 let event = output.next().await.expect("an event").expect("no error");
                 assert_eq!(event, OutputEvent::Chunk { attempt, offset, data: text.into() });

@@ -77,6 +77,7 @@ impl Client {
                 .query_if("roots", search.only_roots.then_some(true))
                 .query_if("waiting", search.waiting)
                 .query_if("paused", search.paused)
+                .query_if("cancelling", search.cancelling)
                 .query_if("idempotency_key", search.idempotency_key.as_ref())
                 .query_if("order", query.newest_first.then_some("newest"));
             let mut page: WorkflowPage = self.send(request).await?;

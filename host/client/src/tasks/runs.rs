@@ -1,4 +1,4 @@
-//! Client methods for paused runs, which need feature level 27.
+//! Client methods for paused runs.
 
 use quorate_types::http::TaskCounts;
 use quorate_types::queue::TaskQuery;

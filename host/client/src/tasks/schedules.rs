@@ -33,7 +33,7 @@ impl Client {
     }
 
     /// Replaces the definition of an existing schedule atomically. The schedule keeps its counters,
-    /// its last task and a pending firing. Requires feature level 26.
+    /// its last task and a pending firing.
     pub async fn replace_schedule(&self, spec: &ScheduleSpec) -> Result<(), ClientError> {
         let request = named(Method::PUT, "schedules", &spec.id(), None);
         self.send_discarding(self.once(request.json(&schedule_body(spec))?)).await
@@ -80,6 +80,6 @@ fn schedule_body(spec: &ScheduleSpec) -> serde_json::Value {
         "cron": spec.cron,
         "time_zone": spec.time_zone,
         "paused": spec.paused,
-        "task": task_body(&spec.task, spec.counts_lost),
+        "task": task_body(&spec.task_with_overlap(), spec.counts_lost),
     })
 }

@@ -1,4 +1,4 @@
-//! Client methods for sessions, which need feature level 26.
+//! Client methods for sessions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,9 +8,7 @@ use quorate_types::http::{SessionSignalled, SignalSession, StopTurn, agreed_name
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::query::Consistency;
 use quorate_types::queue::Listing;
-use quorate_types::session::{
-    LABEL_SESSION, SessionId, SessionPage, SessionSettings, SessionView, StatePage,
-};
+use quorate_types::session::{SessionId, SessionPage, SessionSettings, SessionView, StatePage};
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::ticket::{SessionTicket, TicketRequest};
 use quorate_types::view::{Submitted, TaskView};
@@ -26,8 +24,11 @@ use super::{consistency_name, delayed_task_body};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::retry::HttpRequest;
+use crate::json::encode;
 
 pub(crate) const CONTENT_TYPE_JSON: &str = "application/json";
+/// The start of the keys in which the other client libraries keep the types of a state's values.
+pub(crate) const TYPES_KEY_PREFIX: &str = "$types/";
 
 /// A node gives a turn two seconds to begin its wait, but at most half of the request's deadline.
 const SIGNAL_TIMEOUT_MIN: Duration = Duration::from_secs(4);
@@ -98,7 +99,7 @@ impl Client {
     }
 
     /// Like [`Self::sessions`], for those whose name contains `text`, ignoring case. It reads on until
-    /// the page has a match or no session is left. Requires feature level 27.
+    /// the page has a match or no session is left.
     pub async fn search_sessions(
         &self,
         listing: &Listing,
@@ -188,14 +189,14 @@ impl Session {
 
     /// Stops a turn, by default the current one, and returns before it has ended. Returns that turn,
     /// or `None` if there was nothing to stop. Name the `turn`, so that a second call cannot reach the
-    /// next one. Requires feature level 27.
+    /// next one.
     pub async fn stop(&self, turn: Option<TaskId>) -> Result<Option<TaskId>, ClientError> {
         let request = request(Method::POST, &self.id, Some("stop"))?.json(&StopTurn::new(turn))?;
         Ok(self.client.send::<StopTurn>(self.client.once(request)).await?.turn)
     }
 
     /// Gets a ticket, with which a browser can use this session alone. It costs no commit, and ends
-    /// with this client's token at the latest. Requires feature level 27.
+    /// with this client's token at the latest.
     pub async fn ticket(&self, wanted: &TicketRequest) -> Result<SessionTicket, ClientError> {
         let request = request(Method::POST, &self.id, Some("tickets"))?.json(wanted)?;
         self.client.send(self.client.once(request)).await
@@ -209,7 +210,7 @@ impl Session {
         Ok(Some(decode_state(key, &data).map_err(Problem::from)?))
     }
 
-    /// Reads at most `count` items from the end of a list in the state. Requires feature level 27.
+    /// Reads at most `count` items from the end of a list in the state.
     pub async fn state_last<T: DeserializeOwned>(
         &self,
         key: &str,
@@ -232,7 +233,9 @@ impl Session {
             let read = self.state_page(cursor.as_deref(), Consistency::Linearizable).await;
             let page = or_empty(read)?;
             for (key, value) in page.values {
-                values.insert(key, self.load(value).await?);
+                if !key.starts_with(TYPES_KEY_PREFIX) {
+                    values.insert(key, self.load(value).await?);
+                }
             }
 
             cursor = page.cursor;
@@ -264,9 +267,11 @@ impl Session {
         self.client.send_discarding(self.client.once(request)).await
     }
 
-    /// Deletes the state and the events. Unfinished turns are a conflict, unless `force` cancels them.
+    /// Deletes the state, the events, and the turns with their descendants. Unfinished ones are a
+    /// conflict, unless `force` cancels them.
     pub async fn delete(&self, force: bool) -> Result<(), ClientError> {
         let request = request(Method::DELETE, &self.id, None)?.query("force", force);
+        let request = request.timeout(self.client.0.timeout.max(super::BULK_TIMEOUT));
         self.client.send_discarding(self.client.once(request)).await
     }
 
@@ -310,11 +315,6 @@ pub(crate) fn decode_state<T: DeserializeOwned>(key: &str, data: &[u8]) -> Resul
     })
 }
 
-pub(crate) fn encode(what: &str, value: &(impl Serialize + ?Sized)) -> Result<Bytes, RequestError> {
-    let encoded = serde_json::to_vec(value).map(Bytes::from);
-    encoded.map_err(|error| RequestError::Invalid(format!("{what} has no JSON form: {error}")))
-}
-
 pub(crate) fn message_spec(message: &(impl Serialize + ?Sized)) -> Result<TaskSpec, RequestError> {
     let input = Payload::Inline(encode("the message", message)?);
     Ok(TaskSpec { input, content_type: CONTENT_TYPE_JSON.to_owned(), ..TaskSpec::default() })
@@ -331,16 +331,10 @@ pub(crate) fn addressed(mut spec: TaskSpec, to: &SessionId) -> Result<TaskSpec, 
     Ok(spec)
 }
 
-/// The session that a task's label names.
-pub(crate) fn labelled_session(spec: &TaskSpec) -> Option<SessionId> {
-    let name = spec.labels.get(LABEL_SESSION)?;
-    Some(SessionId::new(&spec.namespace, spec.capabilities.first()?, name))
-}
-
 /// Fails if the caller is a turn, and the unfinished `task` is behind it in the same session.
 pub(super) fn check_awaitable(task: &TaskView) -> Result<(), ClientError> {
     let Ok(Some(own)) = OWN_SESSION.try_with(Clone::clone) else { return Ok(()) };
-    if task.attempts > 0 || labelled_session(&task.spec).as_ref() != Some(&own) {
+    if task.attempts > 0 || SessionId::of(&task.spec).as_ref() != Some(&own) {
         return Ok(());
     }
 

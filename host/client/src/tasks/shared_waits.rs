@@ -5,7 +5,7 @@
 //! tasks, it takes those of the later lanes too, so long waits gather in long requests.
 //!
 //! Only finished tasks are delivered. After an error a waiter opens a watch of its own, which
-//! reports that error if it lasts, and also works with a server of an earlier release.
+//! reports that error if it lasts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -101,12 +101,18 @@ impl Table {
 
 pub(crate) struct SharedWaits {
     pub(super) unshared: Semaphore,
+    /// Held by the one waiter that is looking for a failure of its task.
+    pub(super) looking: tokio::sync::Mutex<()>,
     table: Mutex<Table>,
 }
 
 impl SharedWaits {
     pub(crate) fn new() -> Self {
-        Self { unshared: Semaphore::new(UNSHARED_MAX), table: Mutex::default() }
+        Self {
+            unshared: Semaphore::new(UNSHARED_MAX),
+            looking: tokio::sync::Mutex::default(),
+            table: Mutex::default(),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use quorate_types::http::{SubmitOutcome, SubmittedMany};
-use quorate_types::problem::ProblemKind;
 use quorate_types::view::{Submitted, TaskView};
 use quorate_types::{TaskId, TaskSpec, TraceId};
 use serde::{Deserialize, Serialize};
@@ -45,11 +44,7 @@ impl Client {
 
         let wait_ms = FIRST_WAIT_MS.min(self.0.timeout.as_millis() / 8);
         let request = HttpRequest::post(&["v1", "tasks"]).prefer_leader().query("wait_ms", wait_ms);
-        match self.send(request.trace(spec.trace).json(&SpecBody(spec))?).await {
-            // An earlier release refuses the parameter.
-            Err(error) if error.kind() == Some(ProblemKind::Invalid) => Ok(None),
-            accepted => accepted.map(Some),
-        }
+        self.send(request.trace(spec.trace).json(&SpecBody(spec))?).await.map(Some)
     }
 
     /// The task must have its own idempotency key and trace id.

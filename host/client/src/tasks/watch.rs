@@ -29,7 +29,18 @@ impl Client {
 
     /// Waits until a task reaches a final state. Fails if a turn waits for a later turn of its own
     /// session, which could never start. Concurrent waits share a few connections.
+    ///
+    /// A run that fails is retried and then paused, and the wait goes on. That is logged once, or
+    /// written to standard error if the program has no `tracing` subscriber.
     pub async fn wait(&self, id: TaskId) -> Result<TaskView, ClientError> {
+        tokio::select! {
+            biased;
+            finished = self.wait_silently(id) => finished,
+            never = self.report_failure(id) => match never {},
+        }
+    }
+
+    async fn wait_silently(&self, id: TaskId) -> Result<TaskView, ClientError> {
         // A turn must see the unfinished task, to detect a deadlock.
         let is_turn = OWN_SESSION.try_with(Option::is_some).unwrap_or(false);
         let unshared = self.0.waits.unshared.try_acquire();

@@ -1,6 +1,4 @@
 //! Client methods for workflows: signals, journals, trees, graphs and graceful cancels.
-//!
-//! Reading a task's workflow fields works on any cluster. The rest needs feature level 20.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -160,7 +158,7 @@ impl Client {
         if data.len() <= INLINE_BYTES_MAX {
             return Ok(Payload::Inline(data));
         }
-        let stored = self.upload(data, None, busy_max).await?;
+        let stored = self.upload(data, None, None, busy_max).await?;
         Ok(Payload::Blob { digest: stored.sha256, size: stored.size })
     }
 
@@ -280,7 +278,7 @@ impl Client {
     }
 
     /// Like [`Self::retry_task`], but first forgets `step` and whatever began after it, so that they
-    /// run again. Signals are kept, and forgotten children are cancelled. Requires feature level 26.
+    /// run again. Signals are kept, and forgotten children are cancelled.
     pub async fn retry_task_from(&self, id: TaskId, step: &str) -> Result<(), ClientError> {
         let request = HttpRequest::post(&["v1", "tasks", &id.to_string(), "retry"]);
         self.send_discarding(self.once(request.query("from", step))).await
@@ -303,18 +301,20 @@ impl Client {
         }
     }
 
-    /// Cancels a task and its attached children. Each handler that has started gets `grace` to
-    /// compensate. Returns before that time has passed.
+    /// Like [`Self::cancel`], but each handler gets only `grace` to compensate. With zero, the run ends
+    /// at once, and without its compensation.
     pub async fn cancel_within(&self, id: TaskId, grace: Duration) -> Result<(), ClientError> {
-        if grace.is_zero() {
-            return self.cancel(id).await;
-        }
         let request = HttpRequest::post(&["v1", "tasks", &id.to_string(), "cancel"]);
         self.send_discarding(self.once(request.query("grace_ms", millis(grace)))).await
     }
 
-    /// Like [`Self::cancel_within`], for the unfinished tasks that match a query. Its page and order
-    /// are ignored.
+    /// Like [`Self::cancel`], for the unfinished tasks that match a query. Its page and order are
+    /// ignored.
+    pub async fn cancel_all(&self, query: &TaskQuery) -> Result<TaskCounts, ClientError> {
+        self.send(self.bulk_change("tasks:cancel", query)).await
+    }
+
+    /// Like [`Self::cancel_all`], with the time limit of [`Self::cancel_within`].
     pub async fn cancel_matching(
         &self,
         query: &TaskQuery,

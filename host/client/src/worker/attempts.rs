@@ -1,13 +1,12 @@
-//! Client methods for a worker's running attempts: progress, streamed output, deferral and pausing.
+//! Client methods for a worker's running attempts: progress, streamed output and deferral.
 //!
-//! All of them need feature level 18 or higher, and fail with a conflict once the attempt has ended.
+//! All of them fail with a conflict once the attempt has ended.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_types::http::{
-    CallAnswer, CallOutput, DeferCall, DeferTask, PauseTask, ReportProgress, ResponsePart,
-    TaskOutput,
+    CallAnswer, CallOutput, DeferCall, DeferTask, ReportProgress, TaskOutput,
 };
 use quorate_types::progress::Progress;
 use quorate_types::worker::WorkerCallId;
@@ -17,10 +16,6 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::retry::HttpRequest;
 use crate::tasks::millis;
-
-/// A node holds a part's answer back while the caller reads slowly. Each timeout moves the client to
-/// another node, so this one is long.
-const RESPONSE_PART_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Client {
     /// Reports the progress of a leased task.
@@ -60,17 +55,6 @@ impl Client {
         self.send_discarding(about_task(task, "defer").json(&body)?).await
     }
 
-    /// Ends a lease, and pauses the task's run until it is retried. Needs feature level 27.
-    pub(crate) async fn pause_run(
-        &self,
-        task: TaskId,
-        token: Token,
-        reason: &str,
-    ) -> Result<(), ClientError> {
-        let body = PauseTask::new(token, reason.to_owned());
-        self.send_discarding(about_task(task, "pause").prefer_leader().json(&body)?).await
-    }
-
     /// Sends a part of a call's reply to its caller, `offset` bytes from the start.
     pub async fn write_call_output(
         &self,
@@ -91,16 +75,6 @@ impl Client {
     ) -> Result<(), ClientError> {
         let request = about_call(call, "reply").query("offset", offset);
         self.send_discarding(request.json(&CallAnswer::from(Ok(Payload::Inline(rest))))?).await
-    }
-
-    /// Sends a part of the response to an HTTP request. It is safe to repeat after a timeout.
-    pub(crate) async fn write_response(
-        &self,
-        call: WorkerCallId,
-        part: &ResponsePart,
-    ) -> Result<(), ClientError> {
-        let request = about_call(call, "response").timeout(RESPONSE_PART_TIMEOUT);
-        self.send_discarding(request.json(part)?).await
     }
 
     /// Gives a call back, to get it again after `delay` if its deadline allows.

@@ -16,7 +16,6 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::retry::HttpRequest;
 
-/// An unset part of the profile is left out, so that older nodes accept the body.
 #[derive(Serialize)]
 struct RegistrationBody<'a> {
     #[serde(flatten)]
@@ -31,7 +30,7 @@ impl Client {
         self.send(self.once(HttpRequest::post(&["v1", "agents"]).json(worker)?)).await
     }
 
-    /// Like [`Self::register_worker`], with labels and a weight. Those need feature level 26.
+    /// Like [`Self::register_worker`], with labels and a weight.
     pub async fn register_worker_with(
         &self,
         worker: &Registration,
@@ -78,7 +77,7 @@ impl Client {
         self.exchange_as(agent, exchange).await
     }
 
-    /// Like [`Self::exchange`], for a reader of fields that [`Exchanged`] lacks.
+    /// Like [`Self::exchange`], for another reader of the response.
     pub(crate) async fn exchange_as<T: DeserializeOwned>(
         &self,
         agent: AgentId,

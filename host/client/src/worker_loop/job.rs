@@ -4,16 +4,20 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::str::Utf8Error;
 use std::sync::Arc;
+use std::task::Poll;
 
 use bytes::Bytes;
-use quorate_types::Token;
+use quorate_types::http::TraceParent;
 use quorate_types::limits::NOTE_BYTES_MAX;
 use quorate_types::progress::Progress;
+use quorate_types::{Token, TraceId, parse};
+use quorate_worker::{Failure, Source, Start};
 use serde::de::DeserializeOwned;
 
-use super::failure::{JobError, Permanence};
-use super::feed::Feed;
+use super::core::Port;
+use super::failure::JobError;
 use super::workflow::Run;
+use crate::http::trace::no_parent;
 
 /// The input of a task, call or broadcast, and facts about the attempt.
 #[derive(Clone, Debug, Default)]
@@ -38,17 +42,13 @@ pub struct Job {
     /// The attempt's W3C trace context, which the function's own requests continue.
     pub traceparent: Option<String>,
     /// Absent from a job that no worker has made, as in a test.
-    pub(super) feed: Option<Arc<Feed>>,
+    pub(super) port: Option<Arc<Port>>,
     /// Present only in a task.
     pub(super) run: Option<Arc<Run>>,
 }
 
 pub(super) fn parse_json<T: DeserializeOwned>(data: &[u8]) -> Result<T, serde_json::Error> {
-    serde_json::from_slice(without_mark(data))
-}
-
-fn without_mark(data: &[u8]) -> &[u8] {
-    data.strip_prefix(b"\xef\xbb\xbf").unwrap_or(data)
+    serde_json::from_str(&parse::text(data).map_err(serde::de::Error::custom)?)
 }
 
 impl Job {
@@ -63,14 +63,14 @@ impl Job {
     }
 
     /// Like [`Self::json`], with a permanent error that names the field, since input that does not
-    /// parse would fail every attempt. With [`OnFailure::Pause`](crate::OnFailure::Pause), the error
-    /// pauses a run that already has a step or a child.
+    /// parse would fail every attempt. The error pauses a run
+    /// that already has a step or a child.
     pub fn parse<T: DeserializeOwned>(&self) -> Result<T, JobError> {
-        let unfit = |error: &dyn Display| {
-            JobError::needs_repair(format!("invalid input: {error}"))
-                .with_permanence(Permanence::BadInput)
-        };
-        let mut reader = serde_json::Deserializer::from_slice(without_mark(&self.data));
+        let unfit =
+            |error: &dyn Display| JobError(Failure::bad_input(format!("invalid input: {error}")));
+        let text = parse::text(&self.data).map_err(|error| unfit(&error))?;
+
+        let mut reader = serde_json::Deserializer::from_str(&text);
         let value = serde_path_to_error::deserialize(&mut reader).map_err(|error| unfit(&error))?;
         reader.end().map_err(|error| unfit(&error))?;
         Ok(value)
@@ -84,9 +84,11 @@ impl Job {
         }
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "in range")]
         let done_ppm = (done * 1e6).round() as u32;
-        if let Some(feed) = &self.feed {
+        if let Some(port) = &self.port {
             let note = note[..note.floor_char_boundary(NOTE_BYTES_MAX)].to_owned();
-            feed.report(Progress { done_ppm, note });
+            port.with(|worker, job| {
+                worker.feed(job).map(|feed| feed.report(Progress { done_ppm, note }))
+            });
         }
         Ok(())
     }
@@ -109,11 +111,53 @@ impl Job {
     /// ```
     pub async fn write(&self, data: impl Into<Bytes>) -> Result<(), JobError> {
         let data: Bytes = data.into();
-        match &self.feed {
-            Some(feed) => feed.write(&data).await,
-            None => Ok(()),
+        let Some(port) = &self.port else { return Ok(()) };
+        let ended = || JobError::retryable("the job has ended, or was cancelled");
+
+        let append = |worker: &mut quorate_worker::Worker, job| {
+            let feed = worker.feed(job)?;
+            Some(feed.append(&data).map(|()| feed.has_space()))
+        };
+        if !port.with(append).ok_or_else(ended)?.map_err(JobError)? {
+            let has_space =
+                |port: &Port| port.with(|worker, job| Some(worker.feed(job)?.has_space()));
+            port.until(|port| Some(if has_space(port)? { Poll::Ready(()) } else { Poll::Pending }))
+                .await;
+        }
+        Ok(())
+    }
+
+    pub(super) fn of(Start { capability, input, source, .. }: Start, port: Arc<Port>) -> Self {
+        let job =
+            Self { data: input, capability, port: Some(Arc::clone(&port)), ..Self::default() };
+
+        match source {
+            Source::Task(grant) => Self {
+                id: grant.lease.task.to_string(),
+                content_type: grant.spec.content_type.clone(),
+                attempt: grant.lease.attempt,
+                token: Some(grant.lease.token),
+                labels: grant.spec.visible_labels(),
+                traceparent: grant.traceparent(),
+                run: Some(Arc::new(Run::new(port, grant))),
+                ..job
+            },
+            Source::Call(call, _head) => Self {
+                id: call.id.to_string(),
+                content_type: call.content_type.clone(),
+                attempt: call.attempt,
+                swarm: call.swarm.clone(),
+                traceparent: call.traceparent.clone().or_else(|| unrecorded(call.trace)),
+                ..job
+            },
         }
     }
+}
+
+/// The context of a call whose spans no node records. It keeps the trace id for nested requests.
+fn unrecorded(trace: TraceId) -> Option<String> {
+    let parent = TraceParent { trace, span: no_parent(trace), flags: 0 };
+    (trace != TraceId::default()).then(|| parent.to_string())
 }
 
 #[cfg(test)]
@@ -134,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn input_that_does_not_parse_fails_once_and_names_the_field() {
+    fn input_that_does_not_parse_names_the_field() {
         let parse = |data: &'static str| {
             Job { data: data.into(), ..Job::default() }.parse::<BTreeMap<String, Vec<u8>>>()
         };
@@ -142,18 +186,18 @@ mod tests {
         parse("{} {}").expect_err("two values");
 
         let error = parse(r#"{"items": [1, "two"]}"#).expect_err("a string");
-        assert!(!error.retry && error.reason.starts_with("invalid input: items[1]: "), "{error}");
+        assert!(error.to_string().starts_with("invalid input: items[1]: "), "{error}");
     }
 
     #[test]
     fn progress_is_from_zero_to_one() {
-        let job = Job { feed: Some(Arc::default()), ..Job::default() };
+        let job = Job::default();
         for done in [0.0, 0.5, 1.0] {
             job.progress(done, &"€".repeat(100)).expect("in range");
         }
         for done in [-0.1, 1.1, f64::NAN, f64::INFINITY] {
             let error = job.progress(done, "").expect_err("out of range");
-            assert_eq!(error.reason, format!("progress must be from 0 to 1, not {done}"));
+            assert_eq!(error.to_string(), format!("progress must be from 0 to 1, not {done}"));
         }
     }
 }

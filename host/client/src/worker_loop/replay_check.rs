@@ -2,33 +2,23 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
-use std::time::Duration;
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_types::problem::ProblemKind;
 use quorate_types::query::{Consistency, TaskFilter};
 use quorate_types::queue::TaskQuery;
-use quorate_types::view::TaskView;
-use quorate_types::{TaskId, TaskState, Token};
-use tokio::time::timeout;
+use quorate_types::view::{LeaseGrant, LeaseView, TaskView};
+use quorate_types::{AgentId, Incarnation, PolicyEpoch, TaskId, TaskState, Token};
+use quorate_worker::{Mismatch, StoredEvents};
 
-use super::Functions;
-use super::failure::JobError;
-use super::job::Job;
-use super::persist::{OnOutage, load};
-use super::slots::Slots;
-use super::workflow::{Attempt, Link, Mode, OpenRun, Run, TurnState};
+use super::driver::{Running, exited};
+use super::functions::Functions;
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::tasks::sessions::labelled_session;
 use crate::tasks::workflows::WithWorkflow;
 
 /// The runs that are replayed at a time.
 const RUNS_MAX: usize = 16;
 const PAGE_TASKS: u32 = 1000;
-/// The time in which a replay has to reach the end of its journal.
-const REPLAY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A waiting run that would not continue faithfully. See
 /// [`Worker::check_replay`](crate::Worker::check_replay).
@@ -54,13 +44,32 @@ pub(super) async fn check(
     namespace: &str,
     functions: &Functions,
 ) -> Result<Vec<ReplayProblem>, ClientError> {
-    let link = Arc::new(Link::new(client.clone()));
-    let runs = waiting_runs(client, namespace, functions).await?;
-    let check_one = |task| check_one(client, &link, functions, task);
+    let mut runs = waiting_runs(client, namespace, functions).await?.into_values();
+    let mut running =
+        Running::start(client.clone(), functions.settings(), None, functions.starter()?);
+    let mut replaying = BTreeMap::new();
+    let mut problems = Vec::new();
 
-    let checks: Vec<_> = runs.into_values().map(check_one).collect();
-    let found: Vec<_> = stream::iter(checks).buffered(RUNS_MAX).try_collect().await?;
-    Ok(found.into_iter().flatten().collect())
+    loop {
+        for listed in runs.by_ref().take(RUNS_MAX - replaying.len()) {
+            let job = running.core.with(|worker, now| {
+                worker.check(now, grant_of(&listed.task), stored_events(&listed))
+            });
+            replaying.insert(job, listed.task);
+        }
+        if replaying.is_empty() {
+            problems.sort_by_key(|problem: &ReplayProblem| problem.id);
+            return Ok(problems);
+        }
+
+        let (job, verdict) = tokio::select! {
+            Some(verdict) = running.verdicts.recv() => verdict,
+            outcome = exited(&mut running.driver) => return outcome.map(|()| problems),
+        };
+        if let (Some(task), Err(mismatch)) = (replaying.remove(&job), verdict) {
+            problems.extend(confirmed(client, functions, &task, mismatch).await?);
+        }
+    }
 }
 
 async fn waiting_runs(
@@ -98,96 +107,48 @@ async fn waiting_runs(
     Ok(runs)
 }
 
-async fn check_one(
+/// The lease of the task's next attempt. None has the token 0, so the cluster would refuse any write.
+fn grant_of(task: &TaskView) -> LeaseGrant {
+    let lease = LeaseView {
+        task: task.id,
+        agent: AgentId::default(),
+        incarnation: Incarnation::default(),
+        token: Token(0),
+        policy_epoch: PolicyEpoch::default(),
+        term_ms: 0,
+        attempt: task.attempts.saturating_add(1),
+    };
+    LeaseGrant { lease, spec: task.spec.clone(), state: None, journal: None }
+}
+
+fn stored_events(listed: &WithWorkflow<TaskView>) -> Option<StoredEvents> {
+    listed.waiting.as_ref()?;
+    let run = listed.run.as_ref()?;
+    Some(StoredEvents { count: run.stored_outside_steps?, version: run.version.clone() })
+}
+
+/// The task may have been removed during its replay, or have woken up and emitted more.
+async fn confirmed(
     client: &Client,
-    link: &Arc<Link>,
     functions: &Functions,
-    listed: WithWorkflow<TaskView>,
+    task: &TaskView,
+    mismatch: Mismatch,
 ) -> Result<Option<ReplayProblem>, ClientError> {
-    let task = &listed.task;
-    let Ok((capability, _served)) = functions.find(&task.spec.capabilities) else {
-        return Ok(None);
-    };
-
-    let replayed = timeout(REPLAY_TIMEOUT, replay(client, link, functions, task)).await;
-    let (reason, is_about_events) = match replayed {
-        Ok(Ok(run)) => match event_mismatch(&run, &listed) {
-            Some(mismatch) => (mismatch, true),
-            None => return Ok(None),
-        },
-        Ok(Err(error)) => (error.to_string(), false),
-        Err(_elapsed) => {
-            let limit = REPLAY_TIMEOUT;
-            (format!("the replay did not reach the end of the journal within {limit:?}"), false)
-        }
-    };
-
-    // The task may have been removed during its replay, or have woken up and emitted more.
     let now = match client.task_with_workflow(task.id, Consistency::Linearizable).await {
         Err(error) if error.kind() == Some(ProblemKind::NotFound) => return Ok(None),
         read => read?,
     };
     let has_woken = now.waiting.is_none() || now.task.task.attempts != task.attempts;
-    if is_about_events && has_woken {
-        return Ok(None);
-    }
-    Ok(Some(ReplayProblem { id: task.id, capability: capability.clone(), reason }))
-}
 
-/// Only a suspended run has stored every event that its replay should emit.
-fn event_mismatch(replayed: &Run, listed: &WithWorkflow<TaskView>) -> Option<String> {
-    listed.waiting.as_ref()?;
-    let run = listed.run.as_ref()?;
-    replayed.event_mismatch(run.stored_outside_steps?, run.version.as_deref())
-}
-
-async fn replay(
-    client: &Client,
-    link: &Arc<Link>,
-    functions: &Functions,
-    task: &TaskView,
-) -> Result<Arc<Run>, JobError> {
-    let spec = &task.spec;
-    let (capability, served) = functions.find(&spec.capabilities)?;
-    // No lease has the token 0, so the cluster would refuse any write.
-    let token = Token(0);
-    let number = task.attempts.saturating_add(1);
-    let turn = labelled_session(spec).and_then(TurnState::without_lease);
-    let attempt = Attempt {
-        task: task.id,
-        spec,
-        token,
-        is_replay: number > 1,
-        mode: Mode::Check,
-        pauses: functions.pauses(capability),
-        has_run_features: true,
-        version: functions.version.as_deref(),
-        turn,
+    let reason = match mismatch {
+        Mismatch::Events(_) if has_woken => return Ok(None),
+        Mismatch::Events(reason) | Mismatch::Path(reason) => reason,
     };
-    let open = Run::open(link, attempt);
-    let OpenRun(run) = &open;
-
-    let job = Job {
-        data: load(client, spec.input.clone(), OnOutage::Defer).await?,
-        id: task.id.to_string(),
-        capability: capability.clone(),
-        content_type: spec.content_type.clone(),
-        attempt: number,
-        token: Some(token),
-        labels: spec.labels.clone(),
-        run: Some(Arc::clone(run)),
-        ..Job::default()
-    };
-    let slot = Slots::new(1).take().await;
-    let function = async {
-        let outcome = slot.run(Arc::clone(&served.function), job).await;
-        run.finish(outcome).await.map(drop)
-    };
-
-    tokio::select! {
-        biased;
-        ended = function => ended?,
-        verdict = run.write_until_suspended(None) => verdict?,
-    }
-    Ok(open.end())
+    let served = functions.capabilities();
+    let capability = task.spec.capabilities.iter().find(|name| served.contains(name));
+    Ok(Some(ReplayProblem {
+        id: task.id,
+        capability: capability.cloned().unwrap_or_default(),
+        reason,
+    }))
 }

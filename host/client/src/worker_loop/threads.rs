@@ -1,32 +1,37 @@
 //! Runs functions away from the threads of the worker's runtime.
 //!
 //! A function may block its thread. On the runtime, that would stop the lease renewals, and keep
-//! both `run` and the process from ending. So each poll of a function takes a thread from a pool
-//! that grows on demand and is never joined. A function that waits holds no thread. It still uses
-//! the runtime's timers and sockets, and spawns its tasks there.
+//! both `run` and the process from ending. But waking a thread for each poll costs more than most
+//! polls. So one thread polls the functions in turn, and those that it keeps waiting get threads of
+//! their own. A function that waits holds no thread. It still uses the runtime's timers and sockets,
+//! and spawns its tasks there.
 
 use std::any::Any;
 use std::cell::Cell;
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::panic::{self, AssertUnwindSafe};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, Once, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, Once, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::failure::JobError;
 
+/// The longest that a function waits for the shared thread.
+const WAIT_MAX: Duration = Duration::from_millis(1);
 /// No practical limit: a function takes at most two threads, and the slots bound the functions.
 const THREADS_MAX: usize = 1 << 20;
 /// As much as a main thread has on Linux. Only the pages in use take memory.
 const STACK_BYTES: usize = 8 << 20;
 
 /// Only this runtime's blocking pool is used. Its threads exit when they have been idle for 10 s.
-static POOL: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
+static THREADS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     Builder::new_current_thread()
         .thread_name("quorate-job")
         .thread_stack_size(STACK_BYTES)
@@ -39,9 +44,109 @@ thread_local! {
     static PANIC_LOCATION: Cell<Option<String>> = const { Cell::new(None) };
 }
 
-struct Task {
-    pool: &'static Runtime,
+/// The functions of one worker that are ready to be polled.
+pub(super) struct Pool {
+    threads: &'static Runtime,
     runtime: Handle,
+    queue: Mutex<Queue>,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// Each function is here once at most, with the time at which it was woken.
+    ready: VecDeque<(Arc<Task>, Instant)>,
+    /// The number of the shared thread, unless it is idle or has been given up.
+    runner: Option<u64>,
+    runners: u64,
+    is_watched: bool,
+}
+
+impl Pool {
+    /// Creates a pool whose functions run in the context of the current runtime.
+    pub(super) fn new() -> Result<Arc<Self>, &'static io::Error> {
+        Ok(Arc::new(Self {
+            threads: THREADS.as_ref()?,
+            runtime: Handle::current(),
+            queue: Mutex::default(),
+        }))
+    }
+
+    pub(super) fn spawn(self: &Arc<Self>, future: BoxFuture<'static, ()>) {
+        let task = Task {
+            pool: Arc::clone(self),
+            future: Mutex::new(Some(future)),
+            is_scheduled: AtomicBool::new(false),
+        };
+        Arc::new(task).wake();
+    }
+
+    fn schedule(self: &Arc<Self>, task: Arc<Task>) {
+        let mut queue = self.queue();
+        queue.ready.push_back((task, Instant::now()));
+
+        if queue.runner.is_none() {
+            queue.runners += 1;
+            let number = queue.runners;
+            queue.runner = Some(number);
+            drop(queue);
+            self.on_thread(move |pool| pool.run(number));
+        } else if !std::mem::replace(&mut queue.is_watched, true) {
+            drop(queue);
+            self.on_thread(Self::watch);
+        }
+    }
+
+    fn on_thread(self: &Arc<Self>, work: impl FnOnce(Arc<Self>) + Send + 'static) {
+        let pool = Arc::clone(self);
+        drop(self.threads.spawn_blocking(move || work(pool)));
+    }
+
+    fn run(&self, number: u64) {
+        loop {
+            let mut queue = self.queue();
+            if queue.runner != Some(number) {
+                return;
+            }
+            let Some((task, _since)) = queue.ready.pop_front() else {
+                queue.runner = None;
+                return;
+            };
+            drop(queue);
+            task.poll();
+        }
+    }
+
+    /// Gives up on a shared thread that keeps functions waiting, because one of them may be blocking it.
+    fn watch(self: Arc<Self>) {
+        let mut pause = WAIT_MAX;
+        let waiting = loop {
+            std::thread::sleep(pause);
+            let mut queue = self.queue();
+            let waited = queue.ready.front().map(|(_task, since)| since.elapsed());
+
+            if let Some(left) = waited.and_then(|waited| WAIT_MAX.checked_sub(waited)) {
+                pause = left;
+                continue;
+            }
+            queue.is_watched = false;
+            if waited.is_some() {
+                queue.runner = None;
+            }
+            break std::mem::take(&mut queue.ready);
+        };
+
+        for (task, _since) in waiting {
+            self.on_thread(move |_pool| task.poll());
+        }
+    }
+
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+struct Task {
+    pool: Arc<Pool>,
     /// Locked during a poll, and empty once the future has ended.
     future: Mutex<Option<BoxFuture<'static, ()>>>,
     /// Whether a poll is waiting to start.
@@ -51,34 +156,26 @@ struct Task {
 impl Wake for Task {
     fn wake(self: Arc<Self>) {
         if !self.is_scheduled.swap(true, Ordering::AcqRel) {
-            let pool = self.pool;
-            drop(pool.spawn_blocking(move || self.poll()));
+            Arc::clone(&self.pool).schedule(self);
         }
     }
 }
 
 impl Task {
     fn poll(self: Arc<Self>) {
-        let _entered = self.runtime.enter();
+        let _entered = self.pool.runtime.enter();
         let mut stored = self.future.lock().unwrap_or_else(PoisonError::into_inner);
         // A swap, unlike a store, sees the writes of those whose wake-ups this poll serves.
         self.is_scheduled.swap(false, Ordering::AcqRel);
         let Some(mut future) = stored.take() else { return };
-        let waker = Waker::from(Arc::clone(&self));
-        if future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
-            *stored = Some(future);
-        }
-    }
-}
 
-/// Runs `future` on the pool until it ends, in the context of the current runtime.
-pub(super) fn spawn(future: BoxFuture<'static, ()>) -> Result<(), JobError> {
-    let pool = POOL.as_ref().map_err(|error| {
-        JobError::retryable(format!("cannot create the threads for functions: {error}"))
-    })?;
-    let (future, is_scheduled) = (Mutex::new(Some(future)), AtomicBool::new(false));
-    Arc::new(Task { pool, runtime: Handle::current(), future, is_scheduled }).wake();
-    Ok(())
+        // A destructor that panics must not take the shared thread with it.
+        let waker = Waker::from(Arc::clone(&self));
+        let poll = move || {
+            future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending().then_some(future)
+        };
+        *stored = panic::catch_unwind(AssertUnwindSafe(poll)).ok().flatten();
+    }
 }
 
 /// Turns a panic of `future` into an error with the panic's message and location.
@@ -131,8 +228,8 @@ mod tests {
                 Ok(())
             });
             let error = caught.await.expect_err("a panic");
-            assert_eq!(error.summary, format!("panic: {message}"));
-            assert!(error.reason.starts_with(&format!("panic: {message}{at}")), "{error:?}");
+            assert_eq!(error.to_string(), format!("panic: {message}"));
+            assert!(error.0.reason().starts_with(&format!("panic: {message}{at}")), "{error:?}");
         }
     }
 }

@@ -1,29 +1,14 @@
 //! The workflow methods of a [`Job`]. The contract is `docs/reference/workflow-protocol.md`.
 //!
-//! The methods only ask the attempt's `scheduler` for entries, and wait for their turn. The attempt
-//! itself sends the journal's requests, in `writer`, and drops the function's future once the task
-//! has suspended.
+//! The methods only ask the core for entries, and wait for their turn. The worker drops the function's
+//! future once the task has suspended.
 
 mod activity;
-mod cache;
-mod cancel_watch;
-mod cancellation;
 mod emitter;
-mod events;
-mod history;
-mod journal;
-mod link;
-mod operation;
 mod run;
-mod saves;
-mod scheduler;
 mod session;
 mod step;
-mod suspension;
-mod timers;
-mod turn_state;
-mod waits;
-mod writer;
+mod unpolled;
 
 use std::str::Utf8Error;
 use std::sync::Arc;
@@ -32,25 +17,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use quorate_types::worker_stream::NewTask;
 use quorate_types::{Payload, TaskId, TaskSpec};
+use quorate_worker::{Ask, Need, OperationId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
+pub(super) use self::activity::Activity;
 pub use self::emitter::Emitter;
-use self::journal::Content;
-pub(super) use self::link::{Link, failure};
-use self::operation::{OperationId, Request};
-pub(super) use self::run::{Attempt, OpenRun, Run};
-use self::scheduler::Delivery;
-pub(super) use self::scheduler::Mode;
+use self::run::Delivery;
+pub(super) use self::run::Run;
 pub use self::session::SessionState;
 use self::step::Step;
 pub use self::step::StepOptions;
-pub(super) use self::turn_state::TurnState;
-use self::waits::Need;
-pub(super) use self::writer::Live;
+use self::unpolled::Unpolled;
 use super::failure::JobError;
 use super::job::{Job, parse_json};
+use crate::tasks::task_body;
 
 /// The result of a child or a dependency, or the value of a signal.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,7 +61,7 @@ impl EntryValue {
 }
 
 /// A child task. Await it, or pass it to [`Job::all`] or [`Job::first`]. Dropping the handle does
-/// not affect the child.
+/// not affect the child: a parent that never awaits it waits for it before completing.
 #[derive(Clone, Debug)]
 pub struct Child {
     name: String,
@@ -128,65 +112,75 @@ impl IntoFuture for Child {
 impl Job {
     /// Returns the step's recorded result, or else runs `function` and records its result as JSON.
     ///
-    /// An error is recorded only if the job goes on to a further step, spawn or wait, in any of its
-    /// branches. If the job returns the error instead, the next attempt runs the step again.
-    /// A step that is dropped while it runs, as by `select!`, is not recorded either. So that
-    /// `try_join!` drops none, an error waits for the running steps, for up to 10 s.
+    /// An error is recorded only if the job goes on to a further step, spawn or wait after it. If the
+    /// job returns the error instead, or leaves it in a `join!`, another attempt runs the step again.
     ///
-    /// [`JobError::retry_later`] defers the task, and a result that cannot be stored as JSON ends
-    /// it. The job sees neither.
-    pub async fn step<T, F>(
+    /// A step that is dropped while it runs, as by `select!`, still gets 10 s to finish and is
+    /// recorded. The job waits for that. A step that is dropped without being awaited pauses the run.
+    ///
+    /// [`JobError::retry_later`] defers the task, and a panic fails the attempt. A lost lock, or a
+    /// result that would not come back equal from JSON, pauses the run until an operator retries it.
+    /// The job sees none of these.
+    pub fn step<T, F>(
         &self,
         name: impl Into<String>,
         function: impl FnOnce() -> F,
-    ) -> Result<T, JobError>
+    ) -> impl Future<Output = Result<T, JobError>>
     where
         T: Serialize + DeserializeOwned,
         F: Future<Output = Result<T, JobError>>,
     {
-        Step::ask(self.workflow()?, name.into())?.once(function).await
+        let mut function = Some(function);
+        let once = move || {
+            function.take().map_or_else(|| unreachable!("the step has no retries"), |call| call())
+        };
+        self.step_with(name, StepOptions::default(), once)
     }
 
     /// Like [`Self::step`], with retries, a timeout or a function that a cancel may abort.
-    pub async fn step_with<T, F>(
+    pub fn step_with<T, F>(
         &self,
         name: impl Into<String>,
         options: StepOptions,
         function: impl FnMut() -> F,
-    ) -> Result<T, JobError>
+    ) -> impl Future<Output = Result<T, JobError>>
     where
         T: Serialize + DeserializeOwned,
         F: Future<Output = Result<T, JobError>>,
     {
-        Step::ask(self.workflow()?, name.into())?.repeated(options, function).await
+        let unpolled = Unpolled::new(self, name.into());
+        async move {
+            let name = unpolled.into_name();
+            Step::ask(self.workflow()?, name, options)?.run(function).await
+        }
     }
 
     /// Like [`Self::step_with`], for [`StepOptions::retries`] and [`StepOptions::backoff`].
-    pub async fn step_with_retries<T, F>(
+    pub fn step_with_retries<T, F>(
         &self,
         name: impl Into<String>,
         retries: u32,
         backoff: Duration,
         function: impl FnMut() -> F,
-    ) -> Result<T, JobError>
+    ) -> impl Future<Output = Result<T, JobError>>
     where
         T: Serialize + DeserializeOwned,
         F: Future<Output = Result<T, JobError>>,
     {
         let options = StepOptions::default().retries(retries).backoff(backoff);
-        self.step_with(name, options, function).await
+        self.step_with(name, options, function)
     }
 
     /// Guards changed code. It is false while a replay is in a part of its journal that was written
     /// without the change, and true otherwise. Each call keeps its answer in later attempts.
     pub async fn patched(&self, name: impl Into<String>) -> Result<bool, JobError> {
-        Ok(self.workflow()?.one(name.into(), Request::Patch).await?.is_some())
+        Ok(self.workflow()?.one(name.into(), Ask::Patch).await?.is_some())
     }
 
     /// Whether a graceful cancel has interrupted the function. A branch that was not waiting at the
     /// time, as behind a semaphore, learns of the cancel only here.
     pub fn is_cancelling(&self) -> bool {
-        self.run.as_ref().is_some_and(|run| run.state().scheduler.cancellation.has_interrupted)
+        self.run.as_ref().is_some_and(|run| run.with(|run| run.is_cancelling()).unwrap_or(false))
     }
 
     /// An idempotency key for the side effect of the step `name`. It is the same in every attempt,
@@ -195,7 +189,10 @@ impl Job {
         Ok(self.workflow()?.key(name))
     }
 
-    /// Starts a child task, which is cancelled when this task ends. A large input becomes a blob.
+    /// Starts a child task. A large input becomes a blob.
+    ///
+    /// If the function returns a result without ever having awaited the child, the task waits for it
+    /// first. In any other case, the child is cancelled when this task ends.
     pub fn spawn(
         &self,
         name: impl Into<String>,
@@ -212,12 +209,12 @@ impl Job {
         input: impl Into<Bytes>,
     ) -> Result<TaskSpec, JobError> {
         let (capabilities, input) = (vec![capability.to_owned()], Payload::Inline(input.into()));
-        Ok(TaskSpec { capabilities, input, ..self.workflow()?.inherited().clone() })
+        Ok(TaskSpec { capabilities, input, ..self.workflow()?.inherited() })
     }
 
     /// Like [`Self::spawn`], with a spec that is usually made from [`Self::child_spec`].
     pub fn spawn_spec(&self, name: impl Into<String>, spec: TaskSpec) -> Result<Child, JobError> {
-        self.add_child(name.into(), Content::Child { spec: Box::new(spec), detached: false })
+        self.add_child(name.into(), spec, false)
     }
 
     /// Like [`Self::spawn_spec`], for a child that outlives this task.
@@ -226,7 +223,7 @@ impl Job {
         name: impl Into<String>,
         spec: TaskSpec,
     ) -> Result<Child, JobError> {
-        self.add_child(name.into(), Content::Child { spec: Box::new(spec), detached: true })
+        self.add_child(name.into(), spec, true)
     }
 
     /// Waits until all children have ended. Returns their results in order, or the first failure in
@@ -252,7 +249,7 @@ impl Job {
     /// Waits for a signal, which may already have arrived.
     pub async fn signal(&self, name: impl Into<String>) -> Result<EntryValue, JobError> {
         let name: String = name.into();
-        let value = self.await_entry(name.clone(), Content::Signal { timeout: None }).await?;
+        let value = self.await_entry(name.clone(), Ask::Signal(None)).await?;
         // Earlier code may have given the entry a timeout.
         value.ok_or_else(|| JobError::needs_repair(format!("the signal `{name}` has timed out")))
     }
@@ -263,21 +260,21 @@ impl Job {
         name: impl Into<String>,
         timeout: Duration,
     ) -> Result<Option<EntryValue>, JobError> {
-        self.await_entry(name.into(), Content::Signal { timeout: Some(timeout) }).await
+        self.await_entry(name.into(), Ask::Signal(Some(timeout))).await
     }
 
     /// Waits until `duration` has passed since the first attempt that got here.
     pub async fn sleep(&self, name: impl Into<String>, duration: Duration) -> Result<(), JobError> {
-        self.await_entry(name.into(), Content::Sleep(duration)).await.map(drop)
+        self.await_entry(name.into(), Ask::Sleep(duration)).await.map(drop)
     }
 
     /// The result of a task that this one runs after, in a graph.
     pub async fn result(&self, name: &str) -> Result<EntryValue, JobError> {
-        value_of(self.workflow()?.one(name.to_owned(), Request::Dependency).await)
+        value_of(self.workflow()?.one(name.to_owned(), Ask::Dependency).await)
     }
 
-    async fn await_entry(&self, name: String, content: Content) -> Delivery {
-        self.workflow()?.one(name, Request::Entry(content)).await
+    async fn await_entry(&self, name: String, entry: Ask) -> Delivery {
+        self.workflow()?.one(name, entry).await
     }
 
     fn workflow(&self) -> Result<&Arc<Run>, JobError> {
@@ -285,9 +282,10 @@ impl Job {
         self.run.as_ref().ok_or_else(|| JobError::needs_repair(reason))
     }
 
-    fn add_child(&self, name: String, child: Content) -> Result<Child, JobError> {
+    fn add_child(&self, name: String, spec: TaskSpec, detached: bool) -> Result<Child, JobError> {
         let run = self.workflow()?;
-        let id = run.ask(name.clone(), Request::Entry(child))?;
+        let task = new_task(spec, |spec| task_body(spec, false));
+        let id = run.ask(name.clone(), Ask::Child { task, detached })?;
         Ok(Child { name, id, run: Arc::clone(run) })
     }
 
@@ -300,6 +298,12 @@ impl Job {
             None => Ok(children.iter().map(|child| child.id).collect()),
         }
     }
+}
+
+/// Separates a task's input from the rest of the `body` that would submit it.
+fn new_task(mut spec: TaskSpec, body: impl FnOnce(&TaskSpec) -> Value) -> NewTask {
+    let input = std::mem::take(&mut spec.input);
+    NewTask { options: body(&spec).to_string(), input }
 }
 
 async fn first(run: &Run, children: &[OperationId]) -> Result<EntryValue, JobError> {

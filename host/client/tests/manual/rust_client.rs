@@ -6,12 +6,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use quorate_client::{
-    CallOptions, CallRequest, Client, GraphTask, Job, JobError, OnFailure, OutputEvent, Session,
-    StepOptions, Worker,
+    CallOptions, CallRequest, Client, GraphTask, Job, JobError, OutputEvent, Session,
+    StepOptions, StreamSession, Worker,
 };
 use quorate_types::{TaskId, TaskSpec};
-
-const GIT_SHA: &str = "1a2b3c4";
 
 async fn charge_card(key: &str) -> Result<String, JobError> {
     Ok(String::new())
@@ -126,7 +124,7 @@ async fn serving_a_workflow(client: Client) -> Result<(), Box<dyn Error>> {
         Ok("done".to_owned())
     }
 
-    let worker = Worker::new(client).version(GIT_SHA).on_failure(OnFailure::Pause);
+    let worker = Worker::new(client);
     worker.task("order", order).run().await?;
     Ok(())
 }
@@ -156,7 +154,30 @@ async fn joining(job: Job, key: String) -> Result<(), JobError> {
 
 async fn controlling_a_run(client: Client, id: TaskId) -> Result<(), Box<dyn Error>> {
     client.signal(id, "approval", "yes".into()).await?;
-    client.cancel_within(id, Duration::from_secs(60)).await?;
+    client.cancel(id).await?;
+    Ok(())
+}
+
+async fn compensating(job: Job, key: String) -> Result<(), JobError> {
+    let paid = async {
+        job.step("charge", || charge_card(&key)).await?;
+        job.signal("approval").await
+    };
+    let approval = paid.await;
+    if approval.as_ref().is_err_and(JobError::is_cancelled) {
+        job.step("undo", || refund(&key)).await?;
+    }
+    let approval = approval?;
+    Ok(())
+}
+
+async fn locking(job: Job, session: StreamSession, key: String) -> Result<(), JobError> {
+    job.step("charge", || async {
+        let lock = session.lock("default", "account/7", Duration::from_secs(10)).await?;
+        let charge = charge_card(&key).await?;
+        lock.release().await?;
+        Ok(charge)
+    }).await?;
     Ok(())
 }
 
@@ -181,7 +202,7 @@ async fn checking_replay(client: Client) -> Result<(), Box<dyn Error>> {
         Ok(String::new())
     }
 
-    let worker = Worker::new(client).strict_task("order", order);
+    let worker = Worker::new(client).task("order", order);
     assert!(worker.check_replay().await?.is_empty());
     Ok(())
 }
@@ -199,7 +220,7 @@ async fn serving_a_session(client: Client) -> Result<(), Box<dyn Error>> {
         Ok(reply)
     }
 
-    let worker = Worker::new(client).version(GIT_SHA).on_failure(OnFailure::Pause);
+    let worker = Worker::new(client);
     worker.session("chat", chat).run().await?;
     Ok(())
 }

@@ -1,9 +1,7 @@
-//! The released public surface of the Rust client. See `tests/fixtures/surface/README.md`.
+//! The public surface of the Rust client. See `tests/fixtures/surface/README.md`.
 //!
 //! The modules must keep compiling. The tests cover the problem codes, and the JSON that a
 //! healthy cluster does not produce on demand.
-
-#![allow(deprecated, reason = "a renamed item stays available under its released name")]
 
 #[macro_use]
 #[path = "../../../../tests/fixtures/surface/macros.rs"]
@@ -26,7 +24,7 @@ mod types;
 mod workflows;
 
 use quorate_types::problem::{Problem, ProblemKind};
-use quorate_types::{council, kv, plugin, replay, rollout, word};
+use quorate_types::{council, kv, plugin, progress, replay, rollout};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -70,21 +68,23 @@ fn problem_codes_keep_their_names_and_statuses() {
 #[test]
 fn rarely_produced_json_keeps_its_names() {
     let key = "ab".repeat(32);
-    assert_round_trip::<council::Standing>(&json!({
+    assert_round_trip::<council::CouncilStatus>(&json!({
         "council": key, "epoch": 1, "height": 2, "members": [], "barred": "reason",
         "liars": [{"key": key, "node": 4, "height": 2, "evidence": {"base64": "/w=="}}],
     }));
-    assert_round_trip::<council::Amend>(&json!({"amendment": {"text": "a"}}));
+    assert_round_trip::<council::ReconfigureRequest>(&json!({"amendment": {"text": "a"}}));
     let heed = json!({"heed": {"genesis": {"text": "a"}, "decision": {"text": "b"}}});
-    assert_round_trip::<plugin::LibraryChange>(&heed);
+    assert_round_trip::<plugin::RegistryChange>(&heed);
     assert_round_trip::<Problem>(&json!({
         "type": "urn:quorate:problem:busy", "title": "t", "status": 429, "detail": "d",
         "retry_after_ms": 1000,
     }));
-    assert_round_trip::<word::Progress>(&json!({"done_ppm": 500_000, "note": "half"}));
-    assert_round_trip::<Vec<kv::SeatStand>>(&json!([{"waits": {"before": 1}}, "gone"]));
-    assert_round_trip::<Vec<replay::How>>(&json!(["ok", "error", "timeout", "refused", "unused"]));
-    assert_round_trip::<Vec<replay::Work>>(&json!(["call", "task"]));
+    assert_round_trip::<progress::Progress>(&json!({"done_ppm": 500_000, "note": "half"}));
+    assert_round_trip::<Vec<kv::LockStatus>>(&json!([{"waits": {"before": 1}}, "gone"]));
+    assert_round_trip::<Vec<replay::AttemptOutcome>>(&json!([
+        "ok", "error", "timeout", "refused", "unused"
+    ]));
+    assert_round_trip::<Vec<replay::WorkKind>>(&json!(["call", "task"]));
     let turns = json!(["on-trial", "activated", "kept", "rolled-back", "withdrawn"]);
-    assert_round_trip::<Vec<rollout::Turn>>(&turns);
+    assert_round_trip::<Vec<rollout::RolloutEvent>>(&turns);
 }

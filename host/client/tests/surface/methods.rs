@@ -1,4 +1,4 @@
-//! The functions, traits and names that release 184f9774 adds to `client` and `types`.
+//! Further functions, traits and names of `quorate-client` and `quorate-types`.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -14,14 +14,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_client::{
     CallReply, CallRequest, CallStream, Client, ClientError, ClientOptions, ClusterEventStream,
-    EventStream, GossipStream, HolderStream, Job, JobError, LeaderStream, LeaseOptions, Message,
-    PolicyOptions, SessionLease, StreamEvent, StreamSession, Worker,
+    EventStream, GossipStream, Job, JobError, LeaderStream, LeaseOptions, Message, StreamSession,
+    Worker,
 };
 use quorate_types::{
-    AgentId, Digest, Incarnation, LoadSample, NodeId, Payload, PolicyEpoch, RequestError, TaskId,
-    TaskSpec, TaskState, Time, access, address, agent, agent_log, attestation, council, deployment,
-    gossip, health, http, kv, member, plugin, problem, queue, recovery, replay, rollout, schedule,
-    secret, service, swarm, view, worker,
+    AgentId, Digest, Incarnation, NodeId, Payload, PolicyEpoch, RequestError, TaskId, TaskSpec,
+    TaskState, Time, access, address, agent, agent_log, attestation, council, deployment, gossip,
+    health, http, kv, member, plugin, problem, queue, recovery, replay, schedule, secret, service,
+    swarm, view, worker,
 };
 use reqwest::Url;
 
@@ -119,7 +119,6 @@ functions! {
     fn problem::Problem::with_status(problem::Problem, u16, &str) -> problem::Problem;
     fn queue::LabelFilter::matches(&queue::LabelFilter, &TaskSpec) -> bool;
     fn queue::ScopedName::new(&str, &str) -> queue::ScopedName;
-    fn queue::TaskQuery::is_plain(&queue::TaskQuery) -> bool;
     fn queue::TaskQuery::matches(&queue::TaskQuery, &TaskSpec) -> bool;
     fn quorate_client::tls_config(Option<&[u8]>) -> Result<rustls::ClientConfig, ClientError>;
     fn schedule::ScheduleSpec::id(&schedule::ScheduleSpec) -> queue::ScopedName;
@@ -231,11 +230,11 @@ functions! {
     async fn Client::registry_with(&Client, service::Consistency)
         -> Result<plugin::PluginRegistry, ClientError>;
     async fn Client::remove_matching(&Client, &queue::TaskQuery)
-        -> Result<http::TaskCounts, ClientError>;
+        -> Result<http::TasksRemoved, ClientError>;
     async fn Client::remove_schedule(&Client, &queue::ScopedName) -> Result<(), ClientError>;
     async fn Client::remove_task(&Client, TaskId) -> Result<(), ClientError>;
     async fn Client::remove_tasks(&Client, &str, Option<TaskState>, Option<&str>)
-        -> Result<http::TaskCounts, ClientError>;
+        -> Result<http::TasksRemoved, ClientError>;
     async fn Client::reply(&Client, worker::WorkerCallId, attestation::AttemptResult)
         -> Result<(), ClientError>;
     async fn Client::resume_queue(&Client, &queue::ScopedName) -> Result<(), ClientError>;
@@ -300,51 +299,9 @@ functions! {
 }
 
 aliases! {
-    HolderStream = quorate_client::Observed;
-    LeaseOptions = quorate_client::Hold;
-    LoadSample = quorate_types::LoadReading;
-    PolicyOptions = quorate_client::PolicyTerms;
-    RequestError = quorate_types::Refusal;
-    SessionLease = quorate_client::LinkLease;
-    StreamEvent = quorate_client::Seen;
-    StreamSession = quorate_client::Link;
     attestation::AttemptResult = Result<Payload, attestation::AttemptFailure>;
-    attestation::Attestation = quorate_types::finding::Finding;
-    attestation::Attester = quorate_types::finding::Witness;
-    council::ApplyDecision = council::Heed;
-    council::CouncilMember = council::MemberSeat;
-    council::CouncilStatus = council::Standing;
-    council::Equivocation = council::Liar;
-    council::FollowedCouncil = council::Followed;
-    council::PolicyPin = council::Mandate;
-    council::Proposal = council::Motion;
-    council::ReconfigureRequest = council::Amend;
-    http::CanaryReport = http::Trial;
-    http::TaskResponse = http::TaskAnswer;
-    http::VersionStatsView = http::ArmView;
-    http::WhyResponse = http::WhyAnswer;
-    kv::KvEvent = kv::What;
-    kv::KvOperation = kv::Act;
     kv::KvResponse = Vec<Result<kv::OperationResult, RequestError>>;
-    kv::LockInfo = kv::SeatInfo;
-    kv::LockKind = kv::SeatKind;
-    kv::LockOp = kv::SeatAct;
-    kv::LockPage = kv::SeatPage;
-    kv::LockStatus = kv::SeatStand;
-    kv::OpResult = kv::OpDone;
-    kv::OperationResult = kv::Done;
-    kv::WatchTarget = kv::Subject;
     member::Labels = BTreeMap<String, String>;
-    plugin::PluginRegistry = plugin::Library;
-    plugin::RegistryChange = plugin::LibraryChange;
-    replay::AttemptOutcome = replay::How;
-    replay::EndpointSnapshot = replay::Seen;
-    replay::FinishedAttempt = replay::Ended;
-    replay::RecordedDecision = replay::Recorded;
-    replay::WorkKind = replay::Work;
-    rollout::RolloutEvent = rollout::Turn;
-    service::RolloutAction = quorate_types::door::Steer;
-    view::RoutingHistory = view::Why;
 }
 
 const _: [access::Role; 4] = access::Role::ALL;

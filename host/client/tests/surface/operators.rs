@@ -76,7 +76,6 @@ fields! {
 }
 
 functions! {
-    fn DeploymentSpec::level(&DeploymentSpec) -> u32;
     fn Finding::at(Finding, NodeId) -> Finding;
     fn Finding::is_problem(&Finding) -> bool;
     fn Finding::new(&str, &str, &str, String) -> Finding;

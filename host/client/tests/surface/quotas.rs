@@ -47,7 +47,6 @@ functions! {
     fn Quota::effective_burst(&Quota) -> u64;
     fn QuotaView::new(ScopedName, Quota) -> QuotaView;
     fn ScheduleSpec::overlap(&ScheduleSpec) -> Overlap;
-    fn ScheduleSpec::uses_quota_level(&ScheduleSpec) -> bool;
     fn ScheduleSpec::warnings(&ScheduleSpec) -> Vec<String>;
     fn ScheduleSpec::with_overlap(ScheduleSpec, Overlap) -> ScheduleSpec;
     fn ScheduleView::overlap(&ScheduleView) -> Overlap;

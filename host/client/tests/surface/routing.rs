@@ -1,18 +1,15 @@
-//! The items for the inputs of routing policies, scoped policies and pushed work.
+//! The items for the inputs of routing policies and for scoped policies.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_client::{
-    CallOptions, CallReply, CallRequest, CallStream, Client, ClientError, PushedWork,
-    StreamSession, TaskRouting, Worker,
+    CallOptions, CallReply, CallRequest, CallStream, Client, ClientError, StreamSession,
+    TaskRouting, Worker,
 };
 use quorate_types::agent::{AgentDetail, AgentQuery};
-use quorate_types::http::{
-    AgentInfo, AgentInfoPage, Exchange, Exchanged, Registered, Registration,
-};
+use quorate_types::http::{AgentInfo, AgentInfoPage, Exchange, Registered, Registration};
 use quorate_types::member::Labels;
 use quorate_types::policy_slot::{AppliedPolicy, SlotPolicies};
 use quorate_types::query::Consistency;
@@ -32,7 +29,6 @@ aliases! {
 }
 
 traits! {
-    [Debug + Send] PushedWork;
     [Clone + Debug + Default + Eq + Send + Sync] CallOptions;
     [Clone + Debug + Eq + Serde + Send + Sync]
         AgentInfo, AgentInfoPage, AppliedPolicy, DetailedDecision, RecordedEndpoint;
@@ -99,8 +95,6 @@ functions! {
         -> Result<CallReply, ClientError>;
     async fn Client::detailed_decisions(&Client, &str, u32)
         -> Result<Vec<DetailedDecision>, ClientError>;
-    async fn Client::exchange_pushed(&Client, AgentId, &Exchange, Duration)
-        -> Result<PushedWork, ClientError>;
     async fn Client::failure_decisions_in(&Client, &str, u32)
         -> Result<Vec<FailureDecision>, ClientError>;
     async fn Client::find_agent_infos(&Client, &AgentQuery, Consistency)
@@ -115,7 +109,6 @@ functions! {
         -> Result<CallStream, ClientError>;
     async fn Client::try_call_with(&Client, &CallRequest, &CallOptions)
         -> Result<CallReply, ClientError>;
-    async fn PushedWork::next(&mut PushedWork) -> Option<Exchanged>;
     async fn StreamSession::call_with(&StreamSession, &CallRequest, &CallOptions)
         -> Result<CallReply, ClientError>;
 }

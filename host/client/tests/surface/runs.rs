@@ -62,7 +62,7 @@ variants! {
     SessionStatus {
         Idle {}, Queued {}, Running {}, Waiting {}, Retrying {}, Paused {}, Stopping {}, Unknown {}
     }
-    TicketVerb { Events {}, Send {}, Stop {} }
+    TicketVerb { Events {}, Send {}, Stop {}, Queued {} }
 }
 
 functions! {

@@ -1,4 +1,4 @@
-//! The fields and variants of the types that the client exposes, as of release 184f9774.
+//! The fields and variants of the types that the client exposes.
 //!
 //! Programs construct these structs and match these enums, so a new field or variant breaks them.
 
@@ -17,7 +17,7 @@ use quorate_types::{
     NodeId, Payload, PolicyEpoch, RequestError, Retry, TaskId, TaskSpec, TaskState, Term, Time,
     Timeouts, Token, TraceId, access, agent, agent_log, attestation, council, deployment, gossip,
     health, http, kv, member, plugin, problem, progress, queue, recovery, replay, rollout,
-    schedule, service, swarm, view, worker,
+    schedule, service, swarm, task, view, worker, workflow,
 };
 
 structs! {
@@ -44,7 +44,7 @@ structs! {
         input: Payload, priority: u8, not_before: Option<Time>, deadline: Option<Time>,
         timeouts: Timeouts, retry: Retry, idempotency_key: Option<String>,
         labels: BTreeMap<String, String>, trace: TraceId, retention_ms: u64, deterministic: bool,
-        liars_max: u8
+        liars_max: u8, fairness_key: Option<String>, session: Option<Box<task::SessionTarget>>
     }
     Time { 0: u64 }
     Timeouts {
@@ -237,7 +237,8 @@ structs! {
     schedule::ScheduleView {
         namespace: String, name: String, cron: String, time_zone: String, paused: bool,
         task: TaskSpec, created: Time, next: Option<Time>, fired: u64, last: Option<Time>,
-        last_task: Option<TaskId>, last_missed: Option<Time>
+        last_task: Option<TaskId>, last_missed: Option<Time>, counts_lost: bool,
+        overlap: schedule::Overlap
     }
     service::TaskFilter {
         namespace: String, state: Option<TaskState>, queue: Option<String>, cursor: Option<String>,
@@ -278,7 +279,10 @@ structs! {
         group: GroupId, leader: Option<NodeId>, term: Term, voters: Vec<NodeId>,
         learners: Vec<NodeId>, applied_index: Index, state_digest: Digest
     }
-    view::LeaseGrant { lease: view::LeaseView, spec: TaskSpec }
+    view::LeaseGrant {
+        lease: view::LeaseView, spec: TaskSpec, state: Option<BTreeMap<String, Payload>>,
+        journal: Option<Vec<workflow::JournalEntry>>
+    }
     view::LeaseView {
         task: TaskId, agent: AgentId, incarnation: Incarnation, token: Token,
         policy_epoch: PolicyEpoch, term_ms: u64, attempt: u32
@@ -304,11 +308,6 @@ structs! {
     view::TaskPage {
         tasks: Vec<view::TaskView>, cursor: Option<String>, counts: BTreeMap<TaskState, u64>,
         stale: bool
-    }
-    view::TaskView {
-        id: TaskId, spec: TaskSpec, state: TaskState, attempts: u32, failures: u32,
-        lease: Option<view::LeaseView>, result: Option<Payload>, error: Option<String>,
-        created: Time, finished: Option<Time>, found: Vec<attestation::Attestation>
     }
     worker::WorkerCall {
         id: worker::WorkerCallId, input: Payload, content_type: String, capabilities: Vec<String>,
@@ -434,6 +433,11 @@ fields! {
     schedule::ScheduleSpec {
         name: String, cron: String, time_zone: String, paused: bool, task: TaskSpec,
         counts_lost: bool
+    }
+    view::TaskView {
+        id: TaskId, spec: TaskSpec, state: TaskState, attempts: u32, failures: u32,
+        lease: Option<view::LeaseView>, result: Option<Payload>, error: Option<String>,
+        created: Time, finished: Option<Time>, found: Vec<attestation::Attestation>
     }
 }
 

@@ -33,7 +33,7 @@ fields! {
         query: TaskQuery, only_roots: bool, waiting: Option<bool>, idempotency_key: Option<String>
     }
     TasksLeft { count: u64, ids: Vec<TaskId> }
-    TasksRemoved { count: u64, skipped: u64, unfinished: TasksLeft, orphaned: TasksLeft }
+    TasksRemoved { count: u64, skipped: u64, unfinished: TasksLeft }
     WorkflowPage { skipped: SkippedTasks }
     WorkflowTree { tree: TaskTree, skipped: SkippedTasks }
 }
@@ -60,8 +60,6 @@ functions! {
     async fn Client::queue_infos(&Client, &Listing, Consistency)
         -> Result<QueueInfoPage, ClientError>;
     async fn Client::remove_matching_trees(&Client, &TaskQuery)
-        -> Result<TasksRemoved, ClientError>;
-    async fn Client::remove_matching_with_report(&Client, &TaskQuery)
         -> Result<TasksRemoved, ClientError>;
     async fn Client::remove_tree(&Client, TaskId) -> Result<TasksRemoved, ClientError>;
     async fn Client::replace_schedule(&Client, &ScheduleSpec) -> Result<(), ClientError>;

@@ -40,7 +40,7 @@ structs! {
     JournalEntry {
         name: String, kind: EntryKind, seq: u64, created: Time, settled: Option<Time>,
         value: Option<Payload>, error: Option<String>, timed_out: bool, task: Option<TaskId>,
-        due: Option<Time>
+        due: Option<Time>, types: Option<String>
     }
     JournalPage { entries: Vec<JournalEntry>, more: bool }
     TaskTree { tasks: Vec<TreeTask>, truncated: bool }

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicU8, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::task::{Context, Wake, Waker};
 
 use futures::task::AtomicWaker;
@@ -25,21 +25,34 @@ tokio::task_local! {
     static POLLED: Arc<Activity>;
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Report {
+    Busy,
+    Idle,
+    /// The function keeps yielding, and so has not become idle.
+    Spinning,
+}
+
 #[derive(Default)]
-pub(super) struct Activity {
+pub(in crate::worker_loop) struct Activity {
     phase: AtomicU8,
     polls: AtomicU64,
+    is_in_poll: AtomicBool,
     waker: AtomicWaker,
 }
 
 impl Wake for Activity {
     fn wake(self: Arc<Self>) {
-        self.phase.store(WOKEN, SeqCst);
-        self.waker.wake();
+        self.wake_function();
     }
 }
 
 impl Activity {
+    pub(in crate::worker_loop) fn wake_function(&self) {
+        self.phase.store(WOKEN, SeqCst);
+        self.waker.wake();
+    }
+
     /// Whether every branch of the function is pending, and none has been woken.
     pub(super) fn is_idle(&self) -> bool {
         self.phase.load(SeqCst) == IDLE
@@ -55,12 +68,16 @@ impl Activity {
         POLLED.try_with(|polled| Arc::ptr_eq(polled, self)).unwrap_or(false)
     }
 
-    /// Runs the function, and calls `on_quiet` between two polls whenever it has become quiet. The
-    /// argument says whether the function is spinning, and so has not become idle.
+    /// Like [`Self::is_caller`], but false in the destructors that run when the worker drops the function.
+    pub(super) fn is_polling_caller(self: &Arc<Self>) -> bool {
+        self.is_caller() && self.is_in_poll.load(SeqCst)
+    }
+
+    /// Runs the function, and tells `report` of each poll and of each time that it becomes quiet.
     pub(super) async fn observe<F: Future>(
         self: Arc<Self>,
         function: F,
-        on_quiet: impl Fn(bool),
+        report: impl Fn(Report),
     ) -> F::Output {
         let mut function = pin!(POLLED.scope(Arc::clone(&self), function));
         let waker = Waker::from(Arc::clone(&self));
@@ -70,13 +87,17 @@ impl Activity {
             self.waker.register(context.waker());
             self.polls.fetch_add(1, SeqCst);
             self.phase.store(POLLING, SeqCst);
+            report(Report::Busy);
+            self.is_in_poll.store(true, SeqCst);
             let polled = function.as_mut().poll(&mut Context::from_waker(&waker));
+            self.is_in_poll.store(false, SeqCst);
+
             if polled.is_pending() {
                 let is_idle = self.phase.compare_exchange(POLLING, IDLE, SeqCst, SeqCst).is_ok();
                 yields += 1;
                 if is_idle || yields == YIELDS_MAX {
                     yields = 0;
-                    on_quiet(!is_idle);
+                    report(if is_idle { Report::Idle } else { Report::Spinning });
                 }
             }
             polled

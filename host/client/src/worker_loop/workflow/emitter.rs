@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use quorate_worker::TryId;
 use serde::Serialize;
 
-use super::events::Origin;
 use super::run::Run;
 use super::step::current_try;
-use crate::tasks::sessions::encode;
+use crate::json::encode;
 use crate::worker_loop::failure::JobError;
 use crate::worker_loop::job::Job;
 
@@ -15,7 +15,8 @@ use crate::worker_loop::job::Job;
 #[derive(Clone, Debug)]
 pub struct Emitter {
     run: Option<Arc<Run>>,
-    origin: Origin,
+    /// The try of the step, if any.
+    origin: Option<TryId>,
 }
 
 impl Emitter {
@@ -25,28 +26,17 @@ impl Emitter {
         let Some(run) = &self.run else { return Ok(()) };
 
         // An emitter from outside may be used in a step, which a replay skips.
-        let origin = current_try().unwrap_or(self.origin);
-        let needs_notes = origin == Origin::OUTSIDE && run.events.needs_notes();
-        let place = {
-            let scheduler = &mut run.state().scheduler;
-            scheduler.needs_journal |= needs_notes;
-            scheduler.place
-        };
-
-        run.events.emit(origin, place, data)?;
-        if needs_notes || run.events.needs_write() {
-            run.has_work.notify_one();
-        }
-        Ok(())
+        let origin = current_try().or(self.origin);
+        run.with(|run| run.emit(origin, data))?.map_err(JobError)
     }
 }
 
 impl Job {
-    /// Emits a value as JSON, which the task's readers get at once. Needs feature level 26.
+    /// Emits a value as JSON, which the task's readers get at once.
     ///
     /// A step's events are stored with its result, and dropped if its try fails. Outside a step,
-    /// every attempt must emit the same events, and a replay leaves out those that are stored. If the
-    /// workers have [versions](crate::Worker::version), a new version may add or remove events.
+    /// every attempt must emit the same events, and a replay leaves out those that are stored. A new
+    /// [version](crate::Worker::version) may add or remove events.
     ///
     /// Fails beyond 64 KiB for one event or 1 MiB for one step, and in a call. A spawned task or a
     /// thread needs an [`Self::emitter`].
@@ -59,7 +49,7 @@ impl Job {
     pub fn emitter(&self) -> Result<Emitter, JobError> {
         let step = current_try();
         let reason = match &self.run {
-            None if self.feed.is_some() => {
+            None if self.port.is_some() => {
                 "only a task has events; submit this work as a task, or use `job.write`"
             }
             Some(run) if step.is_none() && !run.is_own_future() => {
@@ -67,7 +57,7 @@ impl Job {
                  starting it, and emit with that"
             }
             run => {
-                return Ok(Emitter { run: run.clone(), origin: step.unwrap_or(Origin::OUTSIDE) });
+                return Ok(Emitter { run: run.clone(), origin: step });
             }
         };
         Err(JobError::needs_repair(reason))
