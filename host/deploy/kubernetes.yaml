@@ -1,5 +1,5 @@
 # A cluster of three nodes. Create its secret first; docs/operate/deployment.md has the commands.
-# Give worker nodes no secret, but a token from `quorate cluster invite --role worker --restricted`.
+# Give worker nodes no secret, but a token from `quorate cluster invite --role worker`.
 
 # The headless service, whose DNS name lists the nodes as seeds, and leads to unready nodes too.
 apiVersion: v1
@@ -59,8 +59,9 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # The preStop delay, the node's drain, and then 30 s for it to exit.
-      terminationGracePeriodSeconds: 335
+      # The preStop delay, the node's drain of up to ten minutes, and then 30 s for it to exit.
+      # An idle node exits at once.
+      terminationGracePeriodSeconds: 635
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -115,9 +116,6 @@ spec:
               value: $(POD_NAME).quorate,$(POD_NAME).quorate.$(POD_NAMESPACE),$(POD_NAME).quorate.$(DOMAIN)
             - name: QUORATE_API_ALLOWED_HOSTS
               value: $(API_HOSTS),$(HEADLESS_HOSTS),$(POD_HOSTS)
-            # The longest reply that a stopping node waits for. An idle node exits at once.
-            - name: QUORATE_NODE_DRAIN_TIMEOUT_S
-              value: "300"
             - name: QUORATE_PLUGINS_MEMORY_MIB
               value: "1024"
           ports:

@@ -7,6 +7,7 @@ whose speed matters. The amounts are counts, so that the machine's speed does no
 """
 
 import asyncio
+import json
 import os
 import signal
 import subprocess
@@ -15,11 +16,16 @@ import tempfile
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager
 
+from aiohttp import ClientSession, web
+
 from quorate import AsyncClient, Job, Worker
 
 CLIENTS = 16
 REQUEST_TIMEOUT_SECONDS = 120
 TOTAL_TIMEOUT_SECONDS = 1800
+# The replies that each client streams through `agent proxy`, and the tokens in each.
+PROXIED_REPLIES = 40
+TOKENS = 100
 
 BENCHMARKS = [
     "calls --count 30000",
@@ -40,7 +46,7 @@ def make_worker() -> Worker:
     async def reply(job: Job) -> str:
         return job.text
 
-    @worker.task("workflow", strict=True)
+    @worker.task("workflow")
     async def workflow(job: Job) -> None:
         for step in ["first", "second", "third"]:
             job.emit(await job.step(step, reply, job))
@@ -110,14 +116,15 @@ def run(binary: str, arguments: str) -> None:
 
 
 @contextmanager
-def cluster(binary: str, nodes: int) -> Iterator[None]:
-    """Starts a temporary cluster, and points the context at it."""
+def cluster(binary: str, nodes: int) -> Iterator[tuple[str, str]]:
+    """Starts a temporary cluster, and points the context at it. Yields a URL and the token."""
     command = [binary, "dev", "--nodes", str(nodes), "--output", "json"]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
         try:
-            if not (process.stdout and process.stdout.readline()):
+            if not (process.stdout and (line := process.stdout.readline())):
                 sys.exit(f"{binary} did not start a cluster")
-            yield
+            started = json.loads(line)
+            yield started["urls"][0], started["token"]
         finally:
             process.terminate()
             process.communicate()
@@ -143,9 +150,48 @@ async def send_load(binary: str) -> None:
         worker.stop()
 
 
+async def stream_tokens(request: web.Request) -> web.StreamResponse:
+    response = web.StreamResponse(headers={"content-type": "text/event-stream"})
+    await response.prepare(request)
+    for number in range(TOKENS):
+        await response.write(b'data: {"token": %d}\n\n' % number)
+        await asyncio.sleep(0.002)
+    return response
+
+
+async def send_proxied_load(binary: str, url: str, token: str) -> None:
+    """Also trains the worker's core and stream, on which the proxy runs."""
+    print("agent proxy", flush=True)
+    application = web.Application()
+    application.router.add_post("/tokens", stream_tokens)
+    runner = web.AppRunner(application)
+    await runner.setup()
+    await web.TCPSite(runner, "127.0.0.1", 0).start()
+
+    async def read_replies(session: ClientSession) -> None:
+        for _ in range(PROXIED_REPLIES):
+            async with session.post(f"{url}/v1/http/model/tokens", data=b"{}") as response:
+                await response.read()
+
+    server = f"127.0.0.1:{runner.addresses[0][1]}"
+    line = [binary, "agent", "proxy", "--capability", "model", "--output", "json", server]
+    proxy = await asyncio.create_subprocess_exec(*line, stdout=subprocess.PIPE)
+    try:
+        if not (proxy.stdout and await proxy.stdout.readline()):
+            sys.exit("the proxy has not registered")
+        headers = {"authorization": f"Bearer {token}"}
+        async with ClientSession(headers=headers, raise_for_status=True) as session:
+            await asyncio.gather(*(read_replies(session) for _ in range(CLIENTS)))
+    finally:
+        proxy.terminate()
+        await proxy.wait()
+        await runner.cleanup()
+
+
 def train(binary: str) -> None:
-    with cluster(binary, nodes=3):
+    with cluster(binary, nodes=3) as (url, token):
         asyncio.run(send_load(binary))
+        asyncio.run(send_proxied_load(binary, url, token))
         # This policy sends calls to other nodes.
         run(binary, "policy apply round-robin --allow-slow")
         run(binary, "bench calls --count 15000")

@@ -16,7 +16,7 @@ use crate::process::tree::Tree;
 const REQUEST_GRACE: Duration = Duration::from_millis(750);
 /// Time for an async command to clean up, such as to release a lock.
 const CLEANUP_GRACE: Duration = Duration::from_millis(1_500);
-/// Time for nodes to drain for the default time, transfer leadership and close their logs.
+/// Time for nodes to finish short work, transfer leadership and close their logs.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(25);
 
 static LIMIT: OnceLock<(Instant, Duration)> = OnceLock::new();

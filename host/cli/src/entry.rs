@@ -72,6 +72,7 @@ fn report_usage(mut error: clap::Error) -> ExitCode {
 fn run(cli: &Cli, launch: &Launch) -> anyhow::Result<()> {
     let output = Output::new(cli.global.output);
     logging::init(cli, output)?;
+    cli.check_reach()?;
     cli.unused_flags().iter().for_each(warn);
     cli.warnings.iter().for_each(warn);
     if let Some(limit) = cli.time_limit() {

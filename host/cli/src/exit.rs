@@ -188,7 +188,7 @@ const HINTS: [(ErrorCode, &str); 5] = [
     (ErrorCode::AskAServer, "pass the address of a server with --url"),
     (
         ErrorCode::PermissionDenied,
-        "pass a namespace that the token may use with -n (for a policy, --for-namespace), or ask \
+        "pass a namespace that the token may use with -n, or ask \
          an admin for another token; `quorate token create --help` lists the roles",
     ),
     (

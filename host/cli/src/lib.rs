@@ -7,6 +7,7 @@
 
 #![forbid(unsafe_code)]
 
+mod allocator;
 mod args;
 mod commands;
 mod context;
@@ -27,8 +28,3 @@ mod signals;
 
 pub use entry::{main, report_error};
 pub use launch::{FaultArgError, Launch};
-
-/// The allocator of both binaries. Under 256 B writes, a node spent an eighth of its time in the C
-/// library's allocator.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -27,9 +27,6 @@ const SILENT_LIBRARIES: &str = "openraft=off";
 /// Holds a `tracing` filter. The defaults for libraries still apply unless the filter names them,
 /// so that `info` does not enable every library's output.
 const LOG_VARIABLE: &str = "QUORATE_LOG";
-/// Filters that use the released name of a renamed crate keep working.
-const RENAMED_LOG_TARGETS: [(&str, &str); 2] =
-    [("quorate_crank", "quorate_runtime"), ("quorate_council", "quorate_bft_runtime")];
 
 /// Whether a person reads both output streams, and has asked for neither JSON nor a log filter.
 pub(crate) fn is_interactive(output: Output) -> bool {
@@ -39,10 +36,7 @@ pub(crate) fn is_interactive(output: Output) -> bool {
 
 /// Sends logs to standard error. Nodes log at `info`, other commands at `warn`.
 pub(crate) fn init(cli: &Cli, output: Output) -> anyhow::Result<()> {
-    let mut directives = std::env::var(LOG_VARIABLE).unwrap_or_default();
-    for (released, renamed) in RENAMED_LOG_TARGETS {
-        directives = directives.replace(released, renamed);
-    }
+    let directives = std::env::var(LOG_VARIABLE).unwrap_or_default();
     // The per-library defaults would override a global `off` or `error`.
     let silences = |text: &str| ["off", "error"].iter().any(|it| text.eq_ignore_ascii_case(it));
     let is_quiet = directives.split(',').any(silences);

@@ -250,7 +250,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Policy {{ $labels.policy }} keeps failing, and its native fallback decides."
+          summary: "Policy {{ $labels.policy }} keeps failing, so its requests fail or a fallback decides."
           description: "Run `quorate policy rollback`."
       - alert: QuorateGossipFull
         expr: rate(quorate_gossip_refused_total[5m]) > 0

@@ -11,6 +11,7 @@ scrape_configs:
     scheme: https
     tls_config:
       ca_file: quorate-ca.pem
+    # quorate token create prometheus --metrics-only > quorate-token
     authorization:
       credentials_file: quorate-token
     # List every node, and no load balancer: most metrics describe one node.

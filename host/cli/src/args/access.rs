@@ -1,4 +1,4 @@
-//! Arguments of `quorate token` and `quorate context`.
+//! Arguments of `quorate token`, `quorate mcp` and `quorate context`.
 
 use std::time::Duration;
 
@@ -15,9 +15,10 @@ pub(crate) enum TokenCommand {
     /// Create a token and print its secret, which cannot be shown again.
     #[command(after_help = "\
 Examples:
-  quorate token create grafana --role viewer
+  quorate token create support --role viewer
   quorate token create ci --role worker --namespace builds --ttl 30d -o json
   quorate token create nightly --backup-only
+  quorate token create prometheus --metrics-only
   quorate token create chat-app --call-only llm
 
 Each role includes the ones before it:
@@ -42,7 +43,7 @@ pub(crate) struct CreateTokenArgs {
     /// Token name, which the audit log records.
     pub(crate) name: Name,
     /// Role, which decides the requests that the token may make.
-    #[arg(short, long, value_parser = role(), required_unless_present_any = ["backup_only", "call_only"])]
+    #[arg(short, long, value_parser = role(), required_unless_present_any = ["backup_only", "call_only", "metrics_only"])]
     pub(crate) role: Option<Role>,
     /// Let the token take backups and nothing else. A backup holds the data of all namespaces.
     #[arg(long, conflicts_with = "role")]
@@ -50,6 +51,9 @@ pub(crate) struct CreateTokenArgs {
     /// Let the token call this capability, also through /v1/http, and do nothing else. Repeatable.
     #[arg(long, value_name = "CAPABILITY", conflicts_with_all = ["role", "backup_only"])]
     pub(crate) call_only: Vec<Name>,
+    /// Let the token read /metrics and nothing else. Metrics cover all namespaces.
+    #[arg(long, conflicts_with_all = ["role", "backup_only", "call_only"])]
+    pub(crate) metrics_only: bool,
     /// Limit the token to this namespace. Repeatable. By default, it can use all.
     // This replaces the global flag of the same name, which takes only one value.
     #[arg(short, long, value_delimiter = ',')]
@@ -57,6 +61,24 @@ pub(crate) struct CreateTokenArgs {
     /// Expire the token after this long. By default, it never expires. A bare number is seconds.
     #[arg(long, value_parser = value::duration(SECOND, value::MILLISECOND..), value_name = "DURATION")]
     pub(crate) ttl: Option<Duration>,
+}
+
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct McpArgs {
+    /// Highest role that the tools have, whatever the token allows. The default is worker.
+    /// Cancelling tasks and removing sessions need operator.
+    #[arg(long, value_parser = role())]
+    pub(crate) role: Option<Role>,
+    /// Let the tools reach every namespace of the token. By default, they keep to --namespace, or
+    /// else to the namespaces that the token is limited to, or else to `default`.
+    #[arg(long)]
+    pub(crate) all_namespaces: bool,
+}
+
+impl McpArgs {
+    pub(super) fn definitions() -> Vec<clap::Arg> {
+        Self::augment_args(clap::Command::new("mcp")).get_arguments().cloned().collect()
+    }
 }
 
 fn role() -> impl TypedValueParser<Value = Role> {

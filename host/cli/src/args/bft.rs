@@ -168,7 +168,7 @@ pub(crate) struct AuthArgs {
     #[arg(long = "operator", value_delimiter = ',', value_name = "FILE,…", requires = "genesis")]
     pub(crate) operators: Vec<PathBuf>,
     /// Signatures of other operators, as printed by their run of this command.
-    #[arg(long = "signature", alias = "word", value_name = "SIG,…")]
+    #[arg(long = "signature", value_name = "SIG,…")]
     #[arg(value_delimiter = ',', requires = "genesis")]
     pub(crate) signatures: Vec<Text>,
 }
@@ -180,14 +180,14 @@ pub(crate) struct PinArgs {
     pub(crate) slot: Slot,
     /// Allow only this policy: a component file, a built-in policy, or a plugin stored in the
     /// cluster.
-    #[arg(long, alias = "takes", required_unless_present = "unpin")]
+    #[arg(long, required_unless_present = "unpin")]
     #[arg(value_name = "FILE|NAME|NAME@VERSION", value_parser = super::value::path_or_name)]
     pub(crate) pin: Option<PathOrName>,
     /// Configuration that the pinned policy must be applied with.
     #[arg(long, value_name = "JSON", default_value = "", requires = "pin")]
     pub(crate) config: Text,
     /// Remove the pin, so that any policy can be applied.
-    #[arg(long, alias = "free", conflicts_with = "pin")]
+    #[arg(long, conflicts_with = "pin")]
     pub(crate) unpin: bool,
     #[command(flatten)]
     pub(crate) auth: AuthArgs,

@@ -10,6 +10,7 @@ pub(crate) enum BlobCommand {
     /// Store a file of up to 64 MiB, and print its SHA-256.
     ///
     /// The cluster deletes the blob after an hour unless a task, a schedule or a key refers to it.
+    /// With a namespace, that namespace's tokens and agents can read the blob at once.
     #[command(after_help = "\
 Examples:
   quorate blob put model.bin

@@ -57,7 +57,7 @@ Examples:
     /// cannot reach a node, it compacts the others, names that node and exits 7.
     #[command(after_help = "\
 Examples:
-  quorate task rm --label customer=42 --tree
+  quorate task rm --label customer=42
   quorate cluster compact")]
     Compact,
     /// Create the data directory of a new cluster's node from a backup. Runs offline.
@@ -139,7 +139,7 @@ fn phase() -> impl TypedValueParser<Value = Phase> {
 #[command(after_help = "\
 Examples:
   quorate cluster invite --uses 2
-  quorate cluster invite --role worker --restricted --namespace builds --uses 50
+  quorate cluster invite --role worker --namespace builds --uses 50
   quorate cluster invite --ttl 10m -o json
   quorate cluster invite ls")]
 pub(crate) struct InviteArgs {
@@ -149,10 +149,12 @@ pub(crate) struct InviteArgs {
     /// and never votes.
     #[arg(long, default_value = "server", value_parser = node_role())]
     pub(crate) role: NodeRole,
-    /// Limit the workers to the rights of a `worker` token. Without this, anyone who controls one is
-    /// an administrator.
+    /// Limit the workers to the rights of a `worker` token. This is the default.
     #[arg(long)]
     pub(crate) restricted: bool,
+    /// Trust the workers fully, so that anyone who controls one is an administrator.
+    #[arg(long, conflicts_with = "restricted")]
+    pub(crate) unrestricted: bool,
     #[command(flatten)]
     pub(crate) restriction: RestrictionArgs,
     /// Number of nodes that may join with the token: up to 64 servers, or 256 workers.
@@ -164,6 +166,12 @@ pub(crate) struct InviteArgs {
         value_parser = value::duration(SECOND, MILLISECOND..=30 * 24 * HOUR)
     )]
     pub(crate) ttl: Duration,
+}
+
+impl InviteArgs {
+    pub(crate) fn is_restricted(&self) -> bool {
+        self.restricted || self.role.is_worker() && !self.unrestricted
+    }
 }
 
 #[derive(Debug, Args)]
@@ -265,7 +273,7 @@ pub(crate) enum FeatureLevelCommand {
     #[command(after_help = "\
 Examples:
   quorate cluster feature-level raise
-  quorate cluster feature-level raise --to 2")]
+  quorate cluster feature-level raise --to 28")]
     Raise {
         /// Target level. Defaults to the highest that every member supports.
         #[arg(long)]
@@ -312,7 +320,7 @@ pub(crate) struct RestoreArgs {
     #[arg(short, long, value_name = "FILE")]
     pub(crate) file: PathBuf,
     /// Cluster generation printed by the first node's restore. Omit it on the first node.
-    #[arg(long, alias = "era")]
+    #[arg(long)]
     pub(crate) generation: Option<Generation>,
 }
 

@@ -1,6 +1,6 @@
-//! The subcommands of `quorate agent` that manage deployments and read logs.
+//! The subcommands of `quorate agent` that manage deployments, upgrade plugins and read logs.
 
-use clap::{ArgGroup, Args, Subcommand, value_parser};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum, value_parser};
 use quorate_node::Grant;
 use quorate_types::deployment::REPLICAS_MAX;
 
@@ -12,7 +12,7 @@ use super::value::{self, Choice};
 #[derive(Debug, Subcommand)]
 pub(crate) enum DeploymentCommand {
     /// Run an agent on nodes that the cluster chooses. Deploying a name again replaces its
-    /// component and all its settings, and prints what changes.
+    /// component, changes the settings that you name, and keeps the others.
     #[command(after_help = "\
 Examples:
   quorate agent deploy ./crier.wasm --replicas 3
@@ -21,6 +21,7 @@ Examples:
   quorate agent deploy ./tool.wasm --arg --format=json --mount ./assets:/data --memory 256MiB
   quorate agent deploy ./site.wasm --passthrough --label tier=cheap
   quorate agent deploy worker.py --watch
+  quorate agent deploy worker.py --unset secret=OLD_KEY --unset http
   quorate agent deploy ./fetch.wasm --grant log --grant http --http example.org")]
     Deploy(Box<DeployArgs>),
     /// Change a deployment's number of replicas. Surplus replicas finish their work first.
@@ -76,9 +77,9 @@ pub(crate) struct DeployArgs {
     /// Deployment name. Defaults to the name that the component declares, or a program's file name.
     #[arg(long)]
     pub(crate) name: Option<Name>,
-    /// Number of replicas, spread over the matching nodes.
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = replicas())]
-    pub(crate) replicas: u32,
+    /// Number of replicas, spread over the matching nodes. A new deployment has 1.
+    #[arg(long, value_name = "N", value_parser = replicas())]
+    pub(crate) replicas: Option<u32>,
     /// Run one replica on each matching node, including nodes that join later.
     #[arg(long, conflicts_with = "replicas")]
     pub(crate) every_node: bool,
@@ -134,12 +135,100 @@ pub(crate) struct DeployArgs {
     /// Make each replica a standby for the agent with this name.
     #[arg(long, value_name = "NAME")]
     pub(crate) standby_for: Option<Name>,
+    /// Remove what an earlier deploy has set with this flag, or one entry of it, as in
+    /// `--unset env=MODEL`. Repeatable.
+    #[arg(long, value_name = "FLAG[=ENTRY]", value_parser = Unset::parse)]
+    pub(crate) unset: Vec<Unset>,
+    /// Keep none of the deployment's settings, and replace even a worker with other capabilities.
+    #[arg(long, conflicts_with = "unset")]
+    pub(crate) replace: bool,
     /// Keep running, and deploy a worker's source again whenever one of its files is saved.
     #[arg(long)]
     pub(crate) watch: bool,
     /// Return once the change is committed, without waiting for the replicas.
     #[arg(long)]
     pub(crate) no_wait: bool,
+}
+
+/// A flag of `agent deploy` whose setting can be removed.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum DeployFlag {
+    On,
+    Concurrency,
+    Weight,
+    Label,
+    Passthrough,
+    Capability,
+    Grant,
+    Http,
+    Env,
+    Secret,
+    Arg,
+    Mount,
+    TmpSize,
+    Memory,
+    SuccessStatus,
+    StreamOutput,
+    Swarm,
+    Fresh,
+    StandbyFor,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Unset {
+    pub(crate) flag: DeployFlag,
+    /// The name of a variable, label, secret or swarm, a host, or the path of a mount.
+    pub(crate) entry: Option<String>,
+}
+
+impl Unset {
+    fn parse(text: &str) -> Result<Self, String> {
+        use DeployFlag::{Env, Http, Label, Mount, On, Secret, Swarm};
+
+        let (name, entry) = text.split_once('=').map_or((text, None), |(a, b)| (a, Some(b)));
+        let flag = DeployFlag::from_str(name, true).map_err(|_unknown| {
+            let all = DeployFlag::value_variants().iter().filter_map(ValueEnum::to_possible_value);
+            let names: Vec<String> = all.map(|it| it.get_name().to_owned()).collect();
+            format!("expected one of {}", names.join(", "))
+        })?;
+
+        let has_entries = matches!(flag, On | Label | Env | Secret | Mount | Swarm | Http);
+        if entry.is_some() && !has_entries {
+            return Err(format!("--{name} is set as a whole; pass it with the values to keep"));
+        }
+        Ok(Self { flag, entry: entry.map(str::to_owned) })
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quorate agent apply ./crier.wasm
+  quorate agent apply ./crier.wasm --namespace shop
+  quorate agent apply crier@1.2.0 --plugin crier --all-namespaces")]
+pub(crate) struct UpgradeArgs {
+    /// Component file, or a plugin stored in the cluster.
+    #[arg(value_name = "FILE|NAME@VERSION", value_parser = value::path_or_name)]
+    pub(crate) component: PathOrName,
+    /// Plugin name. Defaults to the name that the component declares, or a program's file name.
+    #[arg(long)]
+    pub(crate) plugin: Option<Name>,
+    /// Apply even if a live member cannot run it. That member keeps the previous version.
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Upgrade the plugin although it is deployed outside the namespace `default`.
+    #[arg(long)]
+    pub(crate) all_namespaces: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  quorate agent rollback crier")]
+pub(crate) struct RollbackArgs {
+    /// Plugin name, as the component declares it.
+    pub(crate) plugin: Name,
+    /// Roll the plugin back although it is deployed outside the namespace `default`.
+    #[arg(long)]
+    pub(crate) all_namespaces: bool,
 }
 
 #[derive(Debug, Args)]

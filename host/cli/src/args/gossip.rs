@@ -16,10 +16,11 @@ const TTLS: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from
 pub(crate) enum GossipCommand {
     /// Write a value.
     ///
-    /// Without --clock or --lww, the value becomes a sibling of the values that the key has.
+    /// The value replaces those that the node holds. A concurrent write at another node stays
+    /// beside it, as a sibling.
     #[command(after_help = "\
 Examples:
-  quorate gossip put status/indexer busy --lww --ttl 30s
+  quorate gossip put status/indexer busy --ttl 30s
   quorate gossip put cart/ada milk
   quorate gossip put cart/ada milk,eggs --clock n1.64f1c2a07b3e51d2:17")]
     Put {
@@ -31,10 +32,10 @@ Examples:
         /// Read the value from a file (`-` for stdin). At most 64 KiB.
         #[arg(short, long, group = "content", value_name = "FILE")]
         file: Option<PathBuf>,
-        /// Replace the values that `quorate gossip get` printed with this clock.
+        /// Replace only the values that `quorate gossip get` printed with this clock.
         #[arg(long)]
         clock: Option<Clock>,
-        /// Last-writer-wins: replace the key's values, and keep the latest of concurrent writes.
+        /// Last-writer-wins: of concurrent writes, keep only the latest.
         #[arg(long)]
         lww: bool,
         /// Make the value expire after this long.

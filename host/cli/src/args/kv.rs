@@ -143,7 +143,6 @@ Examples:
         ttl: Duration,
     },
     /// Send keepalives for a lease until interrupted.
-    #[command(alias = "keep")]
     #[command(after_help = "\
 Examples:
   quorate kv lease keep-alive l0000000000000001

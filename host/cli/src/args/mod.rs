@@ -36,6 +36,7 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use quorate_types::http::DEADLINE_MS_MAX;
@@ -113,6 +114,9 @@ impl Cli {
             parsed.map_err(|error| redaction::hide_secrets(error, &definition, &arguments))?;
 
         let mut cli = Self::from_arg_matches(&matches)?;
+        if let Some(matches) = matches.subcommand_matches("mcp") {
+            cli.global.mcp = access::McpArgs::from_arg_matches(matches)?;
+        }
         cli.warnings = strings::warnings(&definition, &matches);
         let is_flag = |id: &&str| matches.value_source(id) == Some(ValueSource::CommandLine);
         cli.global.flags =
@@ -120,6 +124,14 @@ impl Cli {
                 .into_iter()
                 .filter(is_flag)
                 .collect();
+
+        if let Command::Policy(cmd) = &mut cli.command
+            && cli.global.is_flag("namespace")
+            && let Some(namespace) = &cli.global.namespace
+        {
+            let conflict = |message| definition.error(ErrorKind::ArgumentConflict, message);
+            cmd.narrow_to(namespace).map_err(conflict)?;
+        }
         Ok(cli)
     }
 }
@@ -152,7 +164,7 @@ pub(crate) struct Global {
     )]
     pub(crate) token_file: Option<PathOrName>,
     /// Trust only the certificates in this PEM file, such as a node's `ca.pem`. With it, a URL
-    /// without a scheme is HTTPS.
+    /// without a scheme is HTTPS on loopback too.
     #[arg(
         long, global = true, env = "QUORATE_CA_CERT", value_name = "FILE",
         value_parser = value::path_or_name
@@ -161,7 +173,8 @@ pub(crate) struct Global {
     /// Use this saved context instead of the current one.
     #[arg(long, global = true, value_name = "NAME", value_parser = strings::checked(store::name))]
     pub(crate) context: Option<Name>,
-    /// Namespace of tasks, agents, keys and locks. Defaults to `default`.
+    /// Namespace of tasks, agents, keys and locks. Defaults to `default`. A command that concerns the
+    /// whole cluster refuses it.
     #[arg(short, long, global = true, env = "QUORATE_NAMESPACE")]
     namespace: Option<Name>,
     /// Output format.
@@ -177,6 +190,9 @@ pub(crate) struct Global {
     /// The options that were given as flags, and not by variables.
     #[arg(skip)]
     flags: Vec<&'static str>,
+    /// The flags of `quorate mcp`.
+    #[arg(skip)]
+    pub(crate) mcp: access::McpArgs,
 }
 
 impl Global {
@@ -187,6 +203,11 @@ impl Global {
     /// The namespace that the flag or the variable names.
     pub(crate) fn given_namespace(&self) -> Option<&str> {
         self.namespace.as_deref()
+    }
+
+    /// The flag or the variable that gives the namespace, for messages.
+    pub(crate) fn namespace_source(&self) -> &'static str {
+        if self.is_flag("namespace") { "--namespace" } else { "QUORATE_NAMESPACE" }
     }
 
     pub(crate) fn namespace(&self) -> &str {
@@ -296,9 +317,10 @@ Examples:
     Storage(StorageCommand),
     /// Serve the cluster's agents and tasks as Model Context Protocol tools on standard input and
     /// output.
-    #[command(after_help = "\
+    #[command(args = access::McpArgs::definitions(), after_help = "\
 Examples:
   quorate mcp
+  quorate mcp --role operator --all-namespaces
   quorate mcp --context prod --namespace team")]
     Mcp,
     /// Print a script that completes commands and flags in a shell.
@@ -411,28 +433,11 @@ Examples:
         #[arg(value_name = "ID|NAME")]
         agent: Name,
     },
-    /// Upgrade a plugin's agents on all nodes. Work in flight finishes on the old version.
-    #[command(after_help = "\
-Examples:
-  quorate agent apply ./crier.wasm
-  quorate agent apply crier@1.2.0 --plugin crier")]
-    Apply {
-        /// Component file, or a plugin stored in the cluster.
-        #[arg(value_name = "FILE|NAME@VERSION", value_parser = value::path_or_name)]
-        component: PathOrName,
-        /// Plugin name. Defaults to the name that the component declares, or a program's file name.
-        #[arg(long)]
-        plugin: Option<Name>,
-        /// Apply even if a live member cannot run it. That member keeps the previous version.
-        #[arg(long)]
-        force: bool,
-    },
-    /// Roll a plugin's agents back to the previous version.
-    #[command(after_help = "Example:\n  quorate agent rollback crier")]
-    Rollback {
-        /// Plugin name, as the component declares it.
-        plugin: Name,
-    },
+    /// Upgrade a plugin's agents, or with --namespace its deployments there. Work in flight finishes
+    /// on the old version.
+    Apply(deploy::UpgradeArgs),
+    /// Undo an `agent apply` that named no namespace.
+    Rollback(deploy::RollbackArgs),
     /// Deregister an agent and requeue its leased tasks.
     #[command(visible_alias = "delete", after_help = "Example:\n  quorate agent rm a3")]
     Rm {

@@ -70,11 +70,12 @@ pub(crate) struct NodeStartArgs {
     /// A secret that all nodes share. With --seed, the node joins with it instead of a token.
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
-    /// The name of the node that creates the cluster if no seed answers.
+    /// The name of the node that creates the cluster, once every address of the seeds has answered
+    /// that it has none.
     #[arg(long, env = "QUORATE_FIRST", value_name = "NAME")]
     pub(crate) first: Option<Name>,
-    /// The names of a new cluster's nodes, the same on each. With them, --first creates the cluster
-    /// only if all of these, and every address of the seeds, answer that they have none.
+    /// The names of a new cluster's nodes, the same on each. --first waits for all of these too.
+    /// Needed unless there are several seeds, one for each node.
     #[arg(long, env = "QUORATE_INITIAL_NODES", value_name = "NAME,...", value_delimiter = ',')]
     #[arg(value_parser = strings::checked(|name| Ok(name.trim().to_owned())))]
     pub(crate) initial_nodes: Vec<Name>,

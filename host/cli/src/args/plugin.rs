@@ -95,7 +95,7 @@ Examples:
     /// Trust a publisher's plugins.
     ///
     /// Grants add to those that the publisher already has. To remove a grant, distrust the
-    /// publisher first.
+    /// publisher first, and afterwards apply its policies again.
     #[command(after_help = "\
 Example:
   quorate plugin trust 8f0c…64 digits… --name acme --grant log")]
@@ -109,7 +109,10 @@ Example:
         #[arg(long = "grant", value_name = "NAME", value_parser = value::one_of(grants()))]
         grants: Vec<Grant>,
     },
-    /// Stop trusting a publisher. Active plugins and their rollback targets are not affected.
+    /// Stop trusting a publisher, and withdraw its policies.
+    ///
+    /// The requests of a balancer that fails closed then fail until you apply another. Any other
+    /// policy gives way to the previous one. Running agents are not affected.
     #[command(after_help = "Example:\n  quorate plugin distrust acme")]
     Distrust {
         /// Publisher name or key.
@@ -134,7 +137,7 @@ pub(crate) struct RunArgs {
     /// Media type of the input.
     #[arg(long, default_value = "application/octet-stream")]
     pub(crate) content_type: Text,
-    /// Capability to invoke. Defaults to the agent's first.
+    /// Capability to invoke. Needed if the agent has several.
     #[arg(short, long, value_name = "NAME")]
     pub(crate) capability: Option<Name>,
     /// Give the agent a task instead of a call.

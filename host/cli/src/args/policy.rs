@@ -8,14 +8,13 @@ use std::time::Duration;
 use clap::builder::TypedValueParser;
 use clap::{Args, Subcommand};
 use quorate_types::Digest;
-use quorate_types::policy_rules::{PolicyRules, RollbackCriteria};
+use quorate_types::policy_rules::{PolicyRules, RequestedRules, RollbackCriteria};
 use quorate_types::policy_slot::{OnError, PolicyScope, PolicySlotName};
 use quorate_types::rollout::{ParsePlanError, Plan, Stage, WHOLE_PPM, parse_share};
 
 use super::strings::{Name, PathOrName, Text};
 use super::value::{self, OpenSet, SECOND, millis};
 use crate::exit::{Exit, fatal};
-use crate::output::warn;
 
 pub(crate) const SLOT_BALANCER: &str = "balancer";
 pub(crate) const SLOT_FAILURE: &str = "failure";
@@ -115,6 +114,28 @@ Examples:
     Rm(SlotArgs),
 }
 
+impl PolicyCommand {
+    /// Gives the slot the namespace of the global flag.
+    pub(super) fn narrow_to(&mut self, namespace: &Name) -> Result<(), String> {
+        let scope = match self {
+            Self::Ls { .. } => return Ok(()),
+            Self::Explain { scope, .. } | Self::Replay(ReplayArgs { scope, .. }) => scope,
+            Self::Apply(ApplyArgs { slot, .. })
+            | Self::History(slot)
+            | Self::Diff(slot)
+            | Self::Promote(slot)
+            | Self::Rollback(slot)
+            | Self::Rm(slot) => &mut slot.scope,
+        };
+
+        let named = scope.for_namespace.get_or_insert_with(|| namespace.clone());
+        if **named == **namespace {
+            return Ok(());
+        }
+        Err("--namespace and --for-namespace differ; remove one of them".to_owned())
+    }
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct SlotArgs {
     /// Policy slot.
@@ -129,16 +150,20 @@ impl SlotArgs {
     pub(crate) fn name(&self) -> anyhow::Result<String> {
         self.scope.narrow(&self.slot)
     }
+
+    pub(super) fn has_namespace(&self) -> bool {
+        let written = PolicySlotName::parse(&self.slot);
+        self.scope.for_namespace.is_some() || written.is_some_and(|it| it.scope.namespace.is_some())
+    }
 }
 
-/// The work that a slot serves. The global `--namespace` is not part of it, because a context or
-/// QUORATE_NAMESPACE would silently narrow a command that was meant for the whole cluster.
+/// The work that a slot serves.
 #[derive(Debug, Args)]
 pub(crate) struct ScopeArgs {
     /// Use the slot for work that requires this capability.
     #[arg(short, long, value_name = "NAME")]
     capability: Option<Name>,
-    /// Use the slot for work in this namespace. `--namespace` never scopes a policy.
+    /// Use the slot for work in this namespace. The same as --namespace.
     #[arg(long, value_name = "NAME")]
     for_namespace: Option<Name>,
 }
@@ -160,7 +185,7 @@ impl ScopeArgs {
 
         let unscoped = PolicySlotName::parse(slot).filter(|it| it.scope == PolicyScope::default());
         let Some(PolicySlotName { kind, .. }) = unscoped else {
-            let message = format!("slot `{slot}` takes neither --capability nor --for-namespace");
+            let message = format!("slot `{slot}` takes neither a capability nor a namespace");
             return Err(fatal(Exit::Usage, message, "pass --slot balancer or --slot failure"));
         };
 
@@ -201,10 +226,11 @@ pub(crate) struct ApplyArgs {
     /// Policy name. Defaults to the file name without its extension.
     #[arg(long)]
     pub(crate) name: Option<Name>,
-    /// Policy configuration. The policy's documentation lists its settings.
-    #[arg(long, value_name = "JSON", default_value = "")]
-    pub(crate) config: Text,
-    /// Apply even if a live member is not ready (it then uses the native fallback and reports
+    /// Policy configuration. The policy's documentation lists its settings. A new version of the
+    /// slot's policy keeps its configuration, unless you pass another or an empty one.
+    #[arg(long, value_name = "JSON")]
+    pub(crate) config: Option<Text>,
+    /// Apply even if a live member is not ready (it then holds requests or falls back, and reports
     /// that), or if the component has been rolled back too often.
     #[arg(long)]
     pub(crate) force: bool,
@@ -235,13 +261,15 @@ pub(crate) struct RolloutArgs {
     #[arg(long, value_parser = value::duration(SECOND, ..), default_value = "60s", value_name = "DURATION")]
     pub(crate) soak: Duration,
     /// Rollback thresholds, such as error>0.5%,p99>+20%,refused>5%,traps>2, or `none`. Unless you
-    /// name another count or pass --on-error reject, traps>2 applies.
+    /// name another count, traps>2 applies to a policy that falls back. A balancer that rejects is
+    /// rolled back automatically only to another that rejects.
     #[arg(long, value_name = "LIMITS")]
     pub(crate) rollback_if: Option<RollbackIf>,
     /// Handling of a request on which a balancer fails: the native fallback picks, or the
-    /// request is rejected.
-    #[arg(long, value_parser = on_error(), default_value = "fallback", value_name = "MODE")]
-    pub(crate) on_error: OnError,
+    /// request is rejected. Defaults to `reject`, unless the balancer only weighs load. A new
+    /// version keeps `reject`, and the same component also keeps `fallback`.
+    #[arg(long, value_parser = on_error(), value_name = "MODE")]
+    pub(crate) on_error: Option<OnError>,
 }
 
 fn on_error() -> impl TypedValueParser<Value = OnError> {
@@ -268,13 +296,22 @@ impl FromStr for RollbackIf {
 }
 
 impl RolloutArgs {
-    /// The thresholds and the rules that the flags describe.
-    pub(crate) fn criteria(&self) -> anyhow::Result<RollbackCriteria> {
+    /// The thresholds and the rules that the flags describe for a version with this error mode.
+    pub(crate) fn criteria(&self, on_error: OnError) -> anyhow::Result<RollbackCriteria> {
         if let Some(RollbackIf(text)) = &self.rollback_if {
-            return Ok(RollbackCriteria::parse(text, self.on_error)?);
+            return Ok(RollbackCriteria::parse(text, on_error)?);
         }
-        let rules = PolicyRules::new(self.on_error, None);
+        let rules = PolicyRules::new(on_error, None);
         Ok(RollbackCriteria::new(rules.default_limits(), rules))
+    }
+
+    /// The rules that the flags name. The node decides the others.
+    pub(crate) fn rules(&self) -> anyhow::Result<RequestedRules> {
+        // This mode has no default limits, so any limit here was named.
+        let RollbackCriteria { limits, rules, .. } = self.criteria(OnError::Reject)?;
+        let mut requested = RequestedRules::new(self.on_error, rules.refused_ppm);
+        requested.names_trap_limit = limits.traps.is_some();
+        Ok(requested)
     }
 
     /// Builds the plan. Fails if a canary share is lower than the one before it.
@@ -285,7 +322,7 @@ impl RolloutArgs {
             return Err(fatal(Exit::Usage, message, next));
         }
         if self.step.is_some() && self.canary.is_empty() {
-            warn("--step has no effect without --canary");
+            return Err(fatal(Exit::Usage, "--step needs --canary", "add --canary 5%,25%,100%"));
         }
         let step = self.step.unwrap_or(value::MINUTE);
         let shadow = self.shadow.map(millis).filter(|span_ms| *span_ms > 0);
@@ -294,7 +331,8 @@ impl RolloutArgs {
         let shares = self.canary.iter().filter(|share| **share < WHOLE_PPM);
         let canary = shares.map(|share_ppm| Stage { share_ppm: *share_ppm, span_ms: millis(step) });
         let stages = shadow.into_iter().chain(canary).collect();
-        Ok(Plan { stages, soak_ms: millis(self.soak), limits: self.criteria()?.limits })
+        let limits = self.criteria(self.on_error.unwrap_or_default())?.limits;
+        Ok(Plan { stages, soak_ms: millis(self.soak), limits })
     }
 }
 
@@ -331,7 +369,6 @@ mod tests {
             (3_600_000, "p99>+20%,traps>0".to_owned())
         );
         assert_eq!(plan("--shadow 0 --canary 100% --soak 0").stages, []);
-        assert_eq!(plan("--step 1s"), Plan::default());
     }
 
     #[test]
@@ -343,18 +380,20 @@ mod tests {
     }
 
     #[test]
-    fn only_scope_flags_scope_a_slot() {
+    fn flags_scope_a_slot() {
         let slot = |flags: &str| {
-            let cli = Cli::try_parse_from(format!("quorate policy history {flags}").split(' '));
-            let Command::Policy(PolicyCommand::History(args)) = cli.expect("flags").command else {
+            let cli =
+                Cli::read(format!("quorate policy history {flags}").split(' ').map(Into::into));
+            let Command::Policy(PolicyCommand::History(args)) = cli.ok()?.command else {
                 panic!("expected `policy history`")
             };
             args.name().ok()
         };
 
         for (flags, name) in [
-            ("-n shop", Some("balancer")),
-            ("-n shop --capability llm", Some("balancer/capability=llm")),
+            ("-n shop", Some("balancer/namespace=shop")),
+            ("-n shop --for-namespace other", None),
+            ("--capability llm", Some("balancer/capability=llm")),
             ("-s failure -c a --for-namespace b", Some("failure/namespace=b/capability=a")),
             ("--slot balancer/capability=llm", Some("balancer/capability=llm")),
             ("--slot balancer/capability=llm --for-namespace b", None),

@@ -18,7 +18,8 @@ Examples:
   quorate agent proxy http://127.0.0.1:8001 -c llm --label model=llama --retry-on 429,503
   quorate agent proxy http://127.0.0.1:8001 -c llm --metric vllm:num_requests_waiting=queue")]
 pub(crate) struct ProxyArgs {
-    /// The server's base URL. Each request's path is appended to it.
+    /// The server's base URL. Each request's path is appended to it. Without a scheme, it is HTTPS,
+    /// except on loopback.
     #[arg(value_name = "URL")]
     pub(crate) upstream: Text,
     /// Capability to serve, at /v1/http/CAPABILITY. Repeatable.
@@ -69,9 +70,9 @@ pub(crate) struct ProxyArgs {
         value_parser = value::duration(SECOND, MILLISECOND..)
     )]
     pub(crate) idle_timeout: Duration,
-    /// After SIGTERM, give running requests this long to finish.
+    /// After SIGTERM, give running requests this long to finish. A second signal cuts them at once.
     #[arg(
-        long, value_name = "DURATION", default_value = "25s",
+        long, value_name = "DURATION", default_value = "10m",
         value_parser = value::duration(SECOND, ..)
     )]
     pub(crate) drain_timeout: Duration,

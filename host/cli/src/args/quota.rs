@@ -1,21 +1,23 @@
 //! Arguments of `quorate quota`.
 
-use clap::{Args, Subcommand, value_parser};
+use clap::{Args, Subcommand, ValueEnum, value_parser};
 use quorate_types::quota::{QUOTA_LIMIT_MAX, Rate, WEIGHT_MAX};
 
 use super::strings::{Name, Pattern};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuotaCommand {
-    /// Create or replace a quota on a queue, on each matching fairness key, or else on the namespace.
+    /// Create or change a quota on a queue, on each matching fairness key, or else on the namespace.
     ///
     /// A quota holds across all workers and through a failover, and also applies to the tasks that
-    /// are already waiting. A task must meet every quota that covers it.
+    /// are already waiting. A task must meet every quota that covers it. A change keeps the
+    /// settings that it does not name.
     #[command(after_help = "\
 Examples:
   quorate quota set openai --queue embed --rate 20/s --burst 5
   quorate quota set tenants --key 'tenant/*' --running 4
   quorate quota set accounts --key 'account/*' --ordered
+  quorate quota set accounts --running 8 --unset ordered
   quorate quota set team -n team --waiting 100000 --max-keys 50000 --max-key-bytes 16MiB")]
     Set(Box<QuotaSetArgs>),
     /// List the namespace's quotas, and the tasks that each covers.
@@ -54,17 +56,41 @@ pub(crate) struct QuotaSetArgs {
     #[arg(long, value_parser = |text: &str| text.parse::<Rate>())]
     pub(crate) rate: Option<Rate>,
     /// Maximum starts at once under --rate. The default is those of 100 ms, and at least 1.
-    #[arg(long, value_name = "N", requires = "rate", value_parser = limit)]
+    #[arg(long, value_name = "N", value_parser = limit)]
     pub(crate) burst: Option<u64>,
     /// Run each key's tasks one at a time, in the order of submission, through retries.
-    #[arg(long, requires = "key")]
+    #[arg(long)]
     pub(crate) ordered: bool,
     /// Each key's share of the slots. Other keys have 1.
-    #[arg(long, value_name = "N", requires = "key")]
+    #[arg(long, value_name = "N")]
     #[arg(value_parser = value_parser!(u32).range(1..=i64::from(WEIGHT_MAX)))]
     pub(crate) weight: Option<u32>,
     #[command(flatten)]
     pub(crate) caps: CapArgs,
+    /// Remove what an earlier command has set with this flag. Repeatable.
+    #[arg(long, value_name = "FLAG", value_enum, value_delimiter = ',')]
+    pub(crate) unset: Vec<QuotaFlag>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum QuotaFlag {
+    Queue,
+    Key,
+    Running,
+    Waiting,
+    Rate,
+    Burst,
+    Ordered,
+    Weight,
+    MaxKeys,
+    MaxKeyBytes,
+    MaxLeases,
+    MaxLocks,
+    MaxIdempotencyKeys,
+    MaxSchedules,
+    MaxSwarms,
+    MaxDeployments,
+    MaxBlobBytes,
 }
 
 #[derive(Debug, Args)]

@@ -102,7 +102,10 @@ fn reference_is_current() {
     command.build();
     let mut page = PREFACE.to_owned();
     section(&command, "quorate", &mut page);
-    assert!(page.contains("\n### quorate task submit\n") && !page.contains("--liars"), "{page}");
+    assert!(
+        page.contains("\n### quorate task submit\n") && !page.contains("--max-attempts"),
+        "{page}"
+    );
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/cli-reference.md");
     if std::env::var_os(RECORD).is_some() {
         std::fs::write(&file, &page).expect("written");

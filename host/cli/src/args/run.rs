@@ -51,7 +51,7 @@ pub(crate) struct NodeRunArgs {
     #[arg(long, hide = true)]
     pub(crate) tied: bool,
     /// Equivocate in the council and forge task results. Used by the demo.
-    #[arg(long, alias = "lies", hide = true)]
+    #[arg(long, hide = true)]
     pub(crate) byzantine: bool,
 }
 
@@ -135,7 +135,6 @@ pub(crate) enum Chaos {
     /// Kill the leader with SIGKILL, then restart it.
     Kill,
     /// Add a council member that equivocates and forges task results.
-    #[value(alias = "lie")]
     Byzantine,
 }
 

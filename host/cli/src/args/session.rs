@@ -94,13 +94,13 @@ Examples:
         #[command(flatten)]
         settings: SettingsArgs,
     },
-    /// Delete a session with its state and events. Its finished turns stay, as tasks.
+    /// Delete a session with its state, its events, and its turns with their descendants.
     #[command(visible_alias = "delete")]
     #[command(after_help = "Example:\n  quorate session rm chat customer-42")]
     Rm {
         #[command(flatten)]
         session: SessionName,
-        /// Cancel unfinished turns. Without this flag, they make the command exit 4.
+        /// Cancel unfinished turns and descendants. Without this flag, they make the command exit 4.
         #[arg(long)]
         force: bool,
     },
@@ -159,8 +159,9 @@ pub(crate) struct SettingsArgs {
     /// which means never.
     #[arg(long, value_name = "DURATION", value_parser = value::duration(SECOND, ..))]
     idle_expiry: Option<Duration>,
-    /// Keep the session's events for this long. A new session keeps them for 7 days.
-    #[arg(long, value_name = "DURATION", value_parser = value::duration(SECOND, SECOND..))]
+    /// Keep the session's events for this long. A new session has 0, which means as long as the
+    /// session.
+    #[arg(long, value_name = "DURATION", value_parser = value::duration(SECOND, ..))]
     event_retention: Option<Duration>,
 }
 

@@ -23,7 +23,6 @@ pub(crate) enum SimCommand {
     #[command(after_help = "Example:\n  quorate sim replay 4711 --rate 100")]
     Replay(SimReplayArgs),
     /// Inject each known bug and find the first seed that detects it. Takes minutes.
-    #[command(alias = "planted")]
     #[command(after_help = "\
 Examples:
   quorate sim injected-bugs --seeds 1000

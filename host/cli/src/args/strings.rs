@@ -17,6 +17,8 @@ use quorate_types::queue::LabelFilter;
 use quorate_types::routing::check_agent_labels;
 use serde::Serialize;
 
+use crate::exit::{Exit, fatal};
+
 macro_rules! string_types {
     ($($(#[$doc:meta])* $name:ident;)*) => {$(
         $(#[$doc])*
@@ -126,15 +128,16 @@ impl Label {
     }
 }
 
-/// Collects labels, and warns of a name that has two values.
-pub(crate) fn label_map(labels: &[Label]) -> BTreeMap<String, String> {
+/// Collects labels. Fails if a name has two values.
+pub(crate) fn label_map(labels: &[Label]) -> anyhow::Result<BTreeMap<String, String>> {
     let mut map = BTreeMap::new();
     for Label { name, value } in labels {
         if map.insert(name.clone(), value.clone()).is_some_and(|other| other != *value) {
-            crate::output::warn(format!("label `{name}` is given twice; the last value is used"));
+            let message = format!("label `{name}` is given twice");
+            return Err(fatal(Exit::Usage, message, "remove one of its values"));
         }
     }
-    map
+    Ok(map)
 }
 
 /// Parses a name that has rules of its own.

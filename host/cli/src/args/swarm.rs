@@ -104,7 +104,7 @@ pub(crate) struct BroadcastArgs {
     /// Media type of the body.
     #[arg(long, default_value = "application/octet-stream")]
     pub(crate) content_type: Text,
-    /// Capability to invoke. Defaults to each member's first in alphabetical order.
+    /// Capability to invoke. Without it, the members that have several are left out.
     #[arg(short, long)]
     pub(crate) capability: Option<Name>,
     /// Wait for the members' replies, and print them.

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::builder::{NonEmptyStringValueParser, TypedValueParser as _};
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use quorate_types::limits::{LEASE_MS_MAX, LEASE_MS_MIN};
-use quorate_types::parse::{self, ParseError, Unit};
+use quorate_types::parse::{self, Unit};
 use quorate_types::queue::LabelFilter;
 use quorate_types::{TaskId, TaskState, Time};
 
@@ -53,10 +53,15 @@ Examples:
         id: TaskId,
     },
     /// Print a task's output as it is produced, up to the whole result. Exits 1 unless it completes.
+    ///
+    /// If another attempt starts the output over after some was printed, the command exits 4.
     #[command(after_help = "Example:\n  quorate task output t0000000000000001")]
     Output {
         /// Task id.
         id: TaskId,
+        /// Go on when the output starts over, and print it again. In JSON, its offset is then 0.
+        #[arg(long)]
+        restarts: bool,
     },
     /// Print the events that a task emits, one per line, until it ends.
     #[command(after_help = "\
@@ -71,7 +76,8 @@ Examples:
     },
     /// Explain each attempt: the agent that the balancer chose, and what the failure policy decided.
     ///
-    /// For a workflow, the command also names running steps, unread signals and a divergence.
+    /// For a workflow, the command also names running and failing steps, unread signals, and the
+    /// commands that end a pause.
     #[command(after_help = "Example:\n  quorate task why t0000000000000001")]
     Why {
         /// Task id.
@@ -81,6 +87,8 @@ Examples:
         stale: bool,
     },
     /// Follow a task and its progress until it ends. Exits 1 unless it completes.
+    ///
+    /// A failing step or a pause, also of a child, is printed on standard error, and the wait goes on.
     #[command(after_help = "Example:\n  quorate task watch t0000000000000001")]
     Watch {
         /// Task id.
@@ -127,18 +135,19 @@ Examples:
         #[arg(long)]
         stale: bool,
     },
-    /// Cancel tasks and their attached children. A result that arrives later is rejected.
+    /// Cancel tasks and their attached children, and let their workflows compensate.
     ///
+    /// The command waits up to five seconds for the tasks to end, and then says what remains.
     /// A filter without --state, or --all, selects unfinished tasks.
     #[command(after_help = "\
 Examples:
   quorate task cancel t0000000000000001
-  quorate task cancel t0000000000000001 --grace 30s
+  quorate task cancel t0000000000000001 --grace 0
   quorate task cancel --label customer=42 --capability mail")]
     Cancel {
         #[command(flatten)]
         selection: TaskSelection,
-        /// Give each handler that has started this long to compensate, before its task ends.
+        /// Limit the time for compensating, which by default has no limit. 0 ends the tasks at once.
         #[arg(long, value_name = "DURATION", value_parser = value::duration(SECOND, ..))]
         grace: Option<Duration>,
     },
@@ -155,14 +164,17 @@ Examples:
     Retry {
         #[command(flatten)]
         selection: TaskSelection,
-        /// Run a workflow again from this step. The step and whatever began after it are forgotten.
+        /// Run a workflow again from this step, or from an entry that new code skips. The entry and
+        /// whatever began after it are forgotten.
         #[arg(long, value_name = "STEP", requires = "ids", conflicts_with = "all", conflicts_with_all = FILTERS)]
         from: Option<Name>,
-        /// Select the paused runs.
+        /// Select the paused runs, except those that have paused after a step's effect.
         #[arg(long, group = "selection", conflicts_with_all = ["ids", "state"])]
         paused: bool,
     },
-    /// Delete finished tasks and their results. A filter without --state selects all that are finished.
+    /// Delete finished tasks with their descendants. A filter without --state selects all that are finished.
+    ///
+    /// A task with an unfinished descendant stays, and the exit code is 4.
     #[command(
         visible_alias = "delete",
         after_help = "\
@@ -170,14 +182,17 @@ Examples:
   quorate task rm t0000000000000001
   quorate task rm --state dead-letter --queue mail
   quorate task rm --label schedule=nightly
-  quorate task rm --tree --label customer=42"
+  quorate task rm --label customer=42"
     )]
     Rm {
         #[command(flatten)]
         selection: TaskSelection,
-        /// Also delete all descendants. A tree with an unfinished task stays, and the exit code is 4.
+        /// Also exit 4 if the filter matches an unfinished task. Descendants are deleted either way.
         #[arg(long)]
         tree: bool,
+        /// Delete only the tasks with these ids, and keep their children.
+        #[arg(long, conflicts_with_all = FILTERS, conflicts_with_all = ["all", "tree"])]
+        keep_children: bool,
     },
 }
 
@@ -281,7 +296,7 @@ pub(crate) struct OneOffArgs {
     /// Make the task a dead letter if it is unfinished by then: a time, or from now, such as 2h.
     #[arg(long = "deadline", value_name = "WHEN", conflicts_with = "spec", value_parser = parse_when)]
     pub(crate) finish_by: Option<Time>,
-    /// Follow the task until it ends. Exits 1 unless it completes.
+    /// Follow the task until it ends, and print its failures meanwhile. Exits 1 unless it completes.
     #[arg(short, long)]
     pub(crate) wait: bool,
 }
@@ -329,7 +344,7 @@ pub(crate) struct TaskArgs {
     pub(crate) deterministic: bool,
     /// Tolerate N Byzantine nodes by requiring N+1 matching results.
     #[arg(
-        long, alias = "liars", value_name = "N", default_value_t = 0, requires = "deterministic",
+        long, value_name = "N", default_value_t = 0, requires = "deterministic",
         value_parser = clap::value_parser!(u8).range(0..=5)
     )]
     pub(crate) byzantine: u8,
@@ -367,17 +382,35 @@ pub(crate) struct TaskArgs {
     /// End an attempt that has run for this long.
     #[arg(long, value_name = "DURATION", value_parser = value::duration(SECOND, MILLISECOND..))]
     pub(crate) run_timeout: Option<Duration>,
-    /// Retain the task and its result for this long after it ends, 24h by default.
+    /// Retain the task and its result for this long after it ends. By default that is 24h, and a
+    /// dead letter stays until it is retried or removed.
     #[arg(long, value_name = "DURATION", value_parser = value::duration(SECOND, ..))]
     pub(crate) retention: Option<Duration>,
 }
 
 /// Parses a time, or a duration with a unit, which counts from now.
-fn parse_when(text: &str) -> Result<Time, ParseError> {
-    parse::time(text).or_else(|error| {
-        let now = Time::ZERO + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        parse::duration(text, Unit::Seconds).map(|duration| now + duration).or(Err(error))
-    })
+fn parse_when(text: &str) -> Result<Time, String> {
+    let error = match parse::time(text) {
+        Ok(time) => return check_deadline(time).map(|()| time),
+        Err(error) => error,
+    };
+
+    let duration = parse::duration(text, Unit::Seconds).map_err(|_neither| error.to_string())?;
+    if duration.is_zero() {
+        return Err("a deadline of zero leaves no time; omit it for no deadline".to_owned());
+    }
+    Ok(Time::ZERO + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() + duration)
+}
+
+/// Refuses a small number, which reads as a Unix time but was meant as a duration or as "none".
+pub(crate) fn check_deadline(deadline: Time) -> Result<(), String> {
+    const YEAR: Duration = Duration::from_secs(365 * 86_400);
+
+    if deadline < Time::ZERO + YEAR {
+        let forms = "give a later time, or --deadline with a unit, such as 30s; omit it for none";
+        return Err(format!("the deadline is a time in 1970; {forms}"));
+    }
+    Ok(())
 }
 
 #[derive(Debug, Args)]

@@ -164,9 +164,9 @@ fn flag_that_would_be_ignored_is_refused() {
 fn global_flag_without_effect_is_reported() {
     let unused = |line| read(line).expect("valid").unused_flags().len();
     assert_eq!(unused("-n team task ls --url x --token y"), 0);
-    assert_eq!(unused("-n team cluster status --url x"), 1);
+    assert_eq!(unused("cluster status --url x"), 0);
     assert_eq!(unused("plugin pull a:b@1.0.0 --url x --token y"), 2);
-    assert_eq!(unused("storage verify x -n team --url x --token y"), 3);
+    assert_eq!(unused("storage verify x --url x --token y"), 2);
 }
 
 #[test]
@@ -186,8 +186,8 @@ fn every_command_accepts_every_global_flag() {
     }
 
     for line in ["cluster invite ls -n x", "cluster invite revoke 3f9a --namespace x"] {
-        let unused = read(line).expect(line).unused_flags();
-        assert_eq!(unused, ["--namespace has no effect: this command has no namespace"]);
+        let refusal = read(line).expect(line).check_reach().expect_err(line);
+        assert_eq!(refusal.to_string(), "this command cannot keep to a namespace");
     }
 }
 

@@ -4,7 +4,9 @@ pub(super) mod deploy;
 pub(super) mod instance;
 mod logs;
 mod proxy;
+pub(super) mod redeploy;
 mod source;
+mod upgrade;
 
 use std::time::Duration;
 
@@ -20,13 +22,9 @@ use super::{Session, consistency, or_dash, time_text};
 use crate::args::AgentCommand;
 use crate::args::strings::to_strings;
 use crate::exit::{Exit, fatal};
-use crate::output::progress::Progress;
 use crate::output::{Table, comma_list, notice, quote};
-use crate::plugin::warn_of_fake_network;
-use quorate_client::{PolicyOptions, PolicySource};
 use quorate_node::conformance::{agent_name, exported_world, world_of};
 use quorate_node::program_name;
-use quorate_types::plugin::agent_slot;
 
 #[derive(Serialize)]
 struct AgentRemoved {
@@ -82,61 +80,18 @@ impl Session<'_> {
                 let standby = self.find_agent(agent, Consistency::Linearizable).await?;
                 self.output.emit(&self.client.promote(standby.id).await?, promoted_line)
             }
-            AgentCommand::Apply { component, plugin, force } => {
-                self.apply_agent(component, plugin.as_deref(), *force).await
-            }
-            AgentCommand::Rollback { plugin } => {
-                self.roll_back(&agent_slot(plugin)).await?;
-                self.await_upgrade(plugin).await.map(drop)
-            }
+            AgentCommand::Apply(args) => self.apply_agent(args).await,
+            AgentCommand::Rollback(args) => self.roll_back_agent(args).await,
             AgentCommand::Deployment(cmd) => self.deployment(cmd).await,
             AgentCommand::Proxy(args) => self.proxy(args).await,
             AgentCommand::Rm { agent } => self.remove_agent(agent).await,
         }
     }
 
-    async fn apply_agent(
-        &self,
-        component: &str,
-        plugin: Option<&str>,
-        force: bool,
-    ) -> anyhow::Result<()> {
-        let source = self.source_of(component, None).await?;
-        if let PolicySource::Component(bytes, _name) = &source {
-            check_is_agent(component, bytes)?;
-            warn_of_fake_network(component, bytes);
-        }
-        let plugin = match (plugin, &source) {
-            (Some(plugin), _) => plugin.to_owned(),
-            (None, PolicySource::Component(bytes, _name)) => declared_name(component, bytes)?,
-            (None, PolicySource::Blob(_, name)) => name.clone(),
-            (None, PolicySource::Builtin(name)) => return Err(not_a_component(name)),
-        };
-        let terms = PolicyOptions { force, allow_slow: true, ..PolicyOptions::default() };
-        let slot = agent_slot(&plugin);
-        let progress = Progress::spinner(&format!("uploading and compiling {plugin}"));
-        let applied = self.client.apply_policy(&slot, source, terms).await?;
-        drop(progress);
-        let is_deployed = self.await_upgrade(&plugin).await? > 0;
-        // The apply has succeeded, so a failure of this optional check is ignored.
-        let nodes = self.client.cluster().await.unwrap_or_default();
-        let is_hosted =
-            nodes.is_empty() || nodes.iter().any(|node| node.policies.contains_key(&slot));
-        if !is_deployed && !is_hosted {
-            notice(&format!(
-                "note: no node hosts an agent of `{plugin}`; run `quorate agent deploy {}`, or add \
-                 an [[agent]] to a node's config file. To upgrade a program that runs under another \
-                 name, pass `--plugin NAME`",
-                quote(component)
-            ));
-        }
-        self.print_policy(&applied).await
-    }
-
     async fn remove_agent(&self, agent: &str) -> anyhow::Result<()> {
         let AgentView { id, incarnation, .. } =
             self.find_agent(agent, Consistency::Linearizable).await?;
-        // The note is optional, and older nodes cannot describe one agent.
+        // The note is optional, so a failed read must not prevent the removal.
         let detail = self.client.agent(id, Consistency::Stale).await.ok();
         if let Some(name) = detail.and_then(|response| response.agent.options.deployment) {
             let (name, flag) = (quote(name), self.namespace_flag());

@@ -8,7 +8,8 @@ use quorate_types::problem::ProblemKind;
 use quorate_types::{Digest, Payload};
 use serde::Serialize;
 
-use super::{Session, upload};
+use super::Session;
+use super::upload::upload_in;
 use crate::args::blob::BlobCommand;
 use crate::exit::{Exit, fatal};
 use crate::{input, output};
@@ -24,7 +25,9 @@ impl Session<'_> {
     pub(super) async fn blob(&self, cmd: &BlobCommand) -> anyhow::Result<()> {
         match cmd {
             BlobCommand::Put { file } => {
-                let stored = upload(&self.client, input::bytes(file)?.into()).await?;
+                let content = input::bytes(file)?.into();
+                let stored =
+                    upload_in(&self.client, self.global.given_namespace(), content).await?;
                 self.output.emit(&stored, |stored| stored.sha256.to_string())
             }
             BlobCommand::Get { sha256, file } => self.fetch_blob(*sha256, file.as_deref()).await,
@@ -34,7 +37,8 @@ impl Session<'_> {
     async fn fetch_blob(&self, sha256: Digest, file: Option<&Path>) -> anyhow::Result<()> {
         let content = match self.client.get_blob(sha256).await {
             Err(error) if error.kind() == Some(ProblemKind::NotFound) => {
-                let next = "check the digest, or store the file again with `quorate blob put`";
+                let next = "check the digest and the token's namespaces, or store the file again \
+                            with `quorate blob put`";
                 return Err(fatal(Exit::NotFound, format!("blob {sha256} does not exist"), next));
             }
             fetched => fetched?,

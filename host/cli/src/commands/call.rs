@@ -37,7 +37,7 @@ impl Session<'_> {
             idempotent: args.idempotent,
             key: args.key.as_deref().map(str::to_owned),
         };
-        let options = call_options(args);
+        let options = call_options(args)?;
         let client = &self.client;
 
         let calling = async {
@@ -104,13 +104,13 @@ impl Session<'_> {
     }
 }
 
-fn call_options(args: &CallArgs) -> CallOptions {
+fn call_options(args: &CallArgs) -> anyhow::Result<CallOptions> {
     let mut options = CallOptions::default();
-    for (name, value) in label_map(&args.labels) {
+    for (name, value) in label_map(&args.labels)? {
         options = options.label(name, value);
     }
     if let Some(cost) = args.cost {
         options = options.cost(cost);
     }
-    options
+    Ok(options)
 }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quorate_types::Time;
 use quorate_types::doctor::{CLOCK_SKEW_MS_MAX, Diagnosis, Finding};
-use quorate_types::problem::ProblemKind;
 
 use super::{Session, now};
 use crate::exit::{Exit, fatal};
@@ -16,13 +15,7 @@ const IN_STATUS: [&str; 3] = ["no-leader", "state-divergence", "member-down"];
 impl Session<'_> {
     pub(super) async fn doctor(&self) -> anyhow::Result<()> {
         let sent = now();
-        let mut diagnosis = match self.client.diagnosis().await {
-            Err(error) if error.kind() == Some(ProblemKind::NotFound) => {
-                let next = "pass the --url of an upgraded node, or run `quorate cluster status`";
-                return Err(fatal(Exit::NotFound, "this node's release has no doctor", next));
-            }
-            answer => answer?,
-        };
+        let mut diagnosis = self.client.diagnosis().await?;
         compare_clocks(&mut diagnosis, sent, now());
         if self.output.is_json() {
             self.output.list(&diagnosis, &diagnosis.findings, |_findings| Table::new(&[]))?;
@@ -36,8 +29,8 @@ impl Session<'_> {
         }
     }
 
-    /// A line for each problem. An older node, or a token that is limited to namespaces, gets no
-    /// diagnosis and so no warnings.
+    /// A line for each problem. A token that is limited to namespaces gets no diagnosis, and so no
+    /// warnings.
     pub(super) async fn warnings(&self) -> Vec<String> {
         if self.output.is_json() {
             return Vec::new();

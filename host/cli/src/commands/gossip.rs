@@ -66,7 +66,7 @@ impl Session<'_> {
             table.field("clock", or_dash(written.clock.as_ref()));
             if written.clock.is_none() {
                 table.note(format!(
-                    "the key has other values; to replace them, pass --lww, or the clock from: \
+                    "the key has other values; to replace them, omit --clock, or pass the one from: \
                      quorate gossip get {}",
                     quote(key)
                 ));

@@ -9,6 +9,7 @@ use futures::future::{AbortHandle, Abortable, LocalBoxFuture, abortable};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use quorate_client::ClientError;
+use quorate_types::access::Role;
 use quorate_types::text::error_chain;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -86,7 +87,12 @@ impl Session<'_> {
 
     /// Returns `key` with the response to `request`.
     async fn relay(&self, key: String, request: Value) -> (String, Value) {
-        let response = self.client.mcp(&request, self.global.given_namespace()).await;
+        // A saved context often has the admin token, which a model must not get by accident.
+        let role = self.global.mcp.role.unwrap_or(Role::Worker);
+        let confine = !self.global.mcp.all_namespaces;
+        let namespace = self.global.given_namespace();
+
+        let response = self.client.mcp_limited(&request, namespace, role, confine).await;
         let failed =
             |error: ClientError| failure(&request["id"], INTERNAL_ERROR, &error_chain(&error));
         (key, response.unwrap_or_else(failed))

@@ -157,15 +157,14 @@ impl Session<'_> {
         self.global.given_namespace().map_or(String::new(), |name| format!(" -n {}", quote(name)))
     }
 
-    /// Fails if `--namespace` contradicts the namespace of something that was named by its id.
-    /// QUORATE_NAMESPACE is only a default, so the id overrides it.
+    /// Fails if something that was named by its id is outside the given namespace.
     fn check_namespace(&self, id: impl std::fmt::Display, actual: &str) -> anyhow::Result<()> {
-        let given = self.global.namespace();
-        if !self.global.is_flag("namespace") || given == actual {
+        let Some(given) = self.global.given_namespace().filter(|given| *given != actual) else {
             return Ok(());
-        }
+        };
+
         let message = format!("{id} is in namespace `{actual}`, not `{given}`");
-        Err(fatal(Exit::NotFound, message, format!("omit -n, or pass -n {}", quote(actual))))
+        Err(fatal(Exit::NotFound, message, format!("pass -n {}", quote(actual))))
     }
 }
 
@@ -205,32 +204,32 @@ const fn consistency(stale: bool) -> Consistency {
 fn content(text: Option<&str>, file: Option<&Path>) -> anyhow::Result<Bytes> {
     match (text, file) {
         (Some(text), _) => {
-            warn_if_source(text);
+            check_is_no_source(text)?;
             Ok(Bytes::copy_from_slice(text.as_bytes()))
         }
         (None, Some(path)) => input::bytes(path).map(Bytes::from),
-        (None, None) => {
-            // Standard input may belong to a `while read` loop around this command.
-            if input::stdin_is_redirected() {
-                warn(
-                    "standard input is ignored, and the input is empty; pass `-f -` to send it, or \
-                     `-i ''` to send nothing",
-                );
-            }
-            Ok(Bytes::new())
-        }
+        // Standard input may belong to a `while read` loop around this command, so it stays unread.
+        (None, None) if input::stdin_is_redirected() => Err(fatal(
+            Exit::Usage,
+            "standard input is a pipe or a file, but no flag says whether to send it",
+            "pass `-f -` to send it, or `-i ''` to send nothing",
+        )),
+        (None, None) => Ok(Bytes::new()),
     }
 }
 
-/// Warns of text that other tools, such as curl, take as the source of the data.
-fn warn_if_source(text: &str) {
+/// Refuses text that other tools, such as curl, take as the source of the data.
+fn check_is_no_source(text: &str) -> anyhow::Result<()> {
     let path = text.strip_prefix('@').filter(|path| Path::new(path).is_file());
     let (source, flag) = match path {
-        Some(path) => ("the file", quote(path)),
+        Some(path) => ("a file", quote(path)),
         None if matches!(text, "-" | "@-") => ("standard input", "-".to_owned()),
-        None => return,
+        None => return Ok(()),
     };
-    warn(format!("the text `{text}` itself is sent; to read {source}, pass `-f {flag}` instead"));
+
+    let message = format!("`{text}` may be the text itself, or stand for {source}");
+    let next = format!("to read {source}, pass `-f {flag}`; to send that text, pipe it to `-f -`");
+    Err(fatal(Exit::Usage, message, next))
 }
 
 fn or_dash(value: Option<impl ToString>) -> String {

@@ -86,6 +86,11 @@ pub(crate) fn run(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow
         config.check_initial_voters(&args.file)?;
         if config.api.credentials_file.is_some() {
             or_stored_credentials(&config, confirm_worker(&config).await)?;
+        } else if !args.tied
+            && let Err(copy @ CheckInError::AlreadyRunning { .. }) = confirm_worker(&config).await
+        {
+            // A worker with the cluster secret needs nothing else from a server before it starts.
+            return Err(copy.into());
         }
         let credentials = Credentials::read(&config)?;
         let in_file = || format!("cannot start the node of {}", args.file.display());
@@ -104,7 +109,8 @@ pub(crate) fn start(args: &NodeStartArgs, launch: &Launch, output: Output) -> an
     })
 }
 
-/// Renews a worker's credentials. Fails if no server answers, or if the worker was removed.
+/// Renews a worker's credentials. Fails if no server answers, or if the worker was removed or
+/// runs already.
 async fn confirm_worker(config: &NodeConfig) -> Result<(), CheckInError> {
     if !config.is_worker() {
         return Ok(());
@@ -167,6 +173,8 @@ fn block_on(launch: &Launch, node: impl Future<Output = anyhow::Result<()>>) -> 
         let next = "quorate sim run --seeds 1..1000 --fault NAME";
         return Err(fatal(Exit::Usage, message, next));
     }
+
+    crate::allocator::return_large_buffers();
     let runtime = api_runtime()?;
     quorate_node::defer_huge_pages(runtime.handle());
     let result = runtime.block_on(async {
@@ -210,8 +218,7 @@ async fn report_resources(node: &Node, server: &ApiServer) -> Infallible {
     }
 }
 
-/// A new node does not know the cluster's feature level until it is ready, and would refuse the
-/// first commands of a script, such as `cluster invite`.
+/// A node that is not ready would refuse the first commands of a script, such as `cluster invite`.
 async fn wait_until_ready(node: &Node, startup: &StartupState) {
     let service = node.service();
     let ready = async {

@@ -3,9 +3,11 @@
 use quorate_types::quota::{Quota, QuotaView};
 use quorate_types::service::Consistency;
 
+use super::agent::deploy::is_not_found;
 use super::schedule::Removed;
 use super::{Session, consistency};
-use crate::args::quota::{QuotaCommand, QuotaSetArgs};
+use crate::args::quota::{QuotaCommand, QuotaFlag, QuotaSetArgs};
+use crate::exit::{Exit, fatal};
 use crate::output::Table;
 
 impl Session<'_> {
@@ -13,7 +15,13 @@ impl Session<'_> {
         match cmd {
             QuotaCommand::Set(args) => {
                 let id = self.scoped_name(&args.name);
-                self.client.set_quota(&id, &definition(args)).await?;
+                let stored = match self.client.quota(&id, Consistency::Linearizable).await {
+                    Ok(view) => view.quota,
+                    Err(error) if is_not_found(&error) => Quota::default(),
+                    Err(error) => return Err(error.into()),
+                };
+
+                self.client.set_quota(&id, &changed(stored, args)?).await?;
                 let view = self.client.quota(&id, Consistency::Linearizable).await?;
                 self.output.emit(&view, |view| {
                     format!("quota `{}` on {}: {}", view.name, scope(view), limits(view))
@@ -35,21 +43,65 @@ impl Session<'_> {
     }
 }
 
-fn definition(args: &QuotaSetArgs) -> Quota {
-    let mut quota = Quota::default();
-    quota.queue = args.queue.as_deref().map(str::to_owned);
-    quota.key = args.key.as_deref().map(str::to_owned);
-    (quota.running, quota.waiting) = (args.running, args.waiting);
-    (quota.rate, quota.burst) = (args.rate, args.burst);
-    (quota.ordered, quota.weight) = (args.ordered, args.weight);
+/// Applies the flags to a quota, and keeps what they do not name.
+fn changed(mut quota: Quota, args: &QuotaSetArgs) -> anyhow::Result<Quota> {
+    for flag in &args.unset {
+        remove(&mut quota, *flag);
+    }
+
+    quota.queue = args.queue.as_deref().map(str::to_owned).or(quota.queue);
+    quota.key = args.key.as_deref().map(str::to_owned).or(quota.key);
+    quota.running = args.running.or(quota.running);
+    quota.waiting = args.waiting.or(quota.waiting);
+    quota.rate = args.rate.or(quota.rate);
+    quota.burst = args.burst.or(quota.burst);
+    quota.weight = args.weight.or(quota.weight);
+    quota.ordered |= args.ordered;
+
     let (stored, caps) = (&mut quota.stored, &args.caps);
-    (stored.keys, stored.key_bytes) = (caps.max_keys, caps.max_key_bytes);
-    (stored.leases, stored.locks) = (caps.max_leases, caps.max_locks);
-    stored.idempotency_keys = caps.max_idempotency_keys;
-    (stored.schedules, stored.swarms) = (caps.max_schedules, caps.max_swarms);
-    stored.deployments = caps.max_deployments;
-    stored.blob_bytes = caps.max_blob_bytes;
-    quota
+    stored.keys = caps.max_keys.or(stored.keys);
+    stored.key_bytes = caps.max_key_bytes.or(stored.key_bytes);
+    stored.leases = caps.max_leases.or(stored.leases);
+    stored.locks = caps.max_locks.or(stored.locks);
+    stored.idempotency_keys = caps.max_idempotency_keys.or(stored.idempotency_keys);
+    stored.schedules = caps.max_schedules.or(stored.schedules);
+    stored.swarms = caps.max_swarms.or(stored.swarms);
+    stored.deployments = caps.max_deployments.or(stored.deployments);
+    stored.blob_bytes = caps.max_blob_bytes.or(stored.blob_bytes);
+
+    for (flag, is_set, needed, is_met) in [
+        ("burst", quota.burst.is_some(), "rate", quota.rate.is_some()),
+        ("ordered", quota.ordered, "key", quota.key.is_some()),
+        ("weight", quota.weight.is_some(), "key", quota.key.is_some()),
+    ] {
+        if is_set && !is_met {
+            let next = format!("pass --{needed}, or --unset {flag}");
+            return Err(fatal(Exit::Usage, format!("--{flag} needs --{needed}"), next));
+        }
+    }
+    Ok(quota)
+}
+
+fn remove(quota: &mut Quota, flag: QuotaFlag) {
+    match flag {
+        QuotaFlag::Queue => quota.queue = None,
+        QuotaFlag::Key => quota.key = None,
+        QuotaFlag::Running => quota.running = None,
+        QuotaFlag::Waiting => quota.waiting = None,
+        QuotaFlag::Rate => (quota.rate, quota.burst) = (None, None),
+        QuotaFlag::Burst => quota.burst = None,
+        QuotaFlag::Ordered => quota.ordered = false,
+        QuotaFlag::Weight => quota.weight = None,
+        QuotaFlag::MaxKeys => quota.stored.keys = None,
+        QuotaFlag::MaxKeyBytes => quota.stored.key_bytes = None,
+        QuotaFlag::MaxLeases => quota.stored.leases = None,
+        QuotaFlag::MaxLocks => quota.stored.locks = None,
+        QuotaFlag::MaxIdempotencyKeys => quota.stored.idempotency_keys = None,
+        QuotaFlag::MaxSchedules => quota.stored.schedules = None,
+        QuotaFlag::MaxSwarms => quota.stored.swarms = None,
+        QuotaFlag::MaxDeployments => quota.stored.deployments = None,
+        QuotaFlag::MaxBlobBytes => quota.stored.blob_bytes = None,
+    }
 }
 
 fn scope(view: &QuotaView) -> String {

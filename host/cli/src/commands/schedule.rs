@@ -58,7 +58,7 @@ impl Session<'_> {
         let mut spec = ScheduleSpec::new(&args.name, &args.cron, task.spec);
         spec.time_zone = args.time_zone.to_string();
         (spec.paused, spec.counts_lost) = (args.paused, task.counts_lost);
-        let overlap = args.overlap.unwrap_or_else(|| spec.overlap());
+        let overlap = args.overlap.unwrap_or(spec.overlap);
         let spec = spec.with_overlap(overlap);
         let schedule = self.client.add_schedule(&spec).await?;
         spec.warnings().into_iter().for_each(warn);
@@ -105,7 +105,7 @@ fn fields(schedule: &ScheduleView) -> Table {
     table.field("state", state_text(schedule.paused));
     table.field("cron", &schedule.cron);
     table.field("time zone", &schedule.time_zone);
-    table.field("overlap", schedule.overlap().name());
+    table.field("overlap", schedule.overlap.name());
     table.field("queue", &schedule.task.queue);
     table.field("capabilities", schedule.task.capabilities.join(", "));
     table.field("input", payload_text(&schedule.task.input));

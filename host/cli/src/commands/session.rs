@@ -19,6 +19,9 @@ use crate::args::task::EventRange;
 use crate::exit::{Exit, classify, fatal};
 use crate::output::{Table, end_line, notice, quote, raw};
 
+/// The client libraries keep the types of a key's value under this prefix and the key.
+const TYPES_PREFIX: &str = "$types/";
+
 type State = BTreeMap<String, Payload>;
 
 #[derive(Serialize)]
@@ -50,7 +53,8 @@ impl Session<'_> {
             SessionCommand::Get { session, key: None, stale } => {
                 let handle = self.session_handle(session);
                 let session = handle.info(consistency(*stale)).await?;
-                let state = read_state(&handle, consistency(*stale)).await?;
+                let mut state = read_state(&handle, consistency(*stale)).await?;
+                state.retain(|key, _value| !key.starts_with(TYPES_PREFIX));
                 self.output.item(&WithState { session, state }, fields)
             }
             SessionCommand::Get { session, key: Some(key), stale } => {
@@ -204,7 +208,8 @@ fn settings_fields(session: &SessionView) -> Table {
     table.field("name", &session.name);
     table.field("namespace", &session.namespace);
     table.field("idle expiry", session.idle_ms.map_or("never".to_owned(), duration));
-    table.field("event retention", duration(session.events_ms));
+    let retention = Some(session.events_ms).filter(|ms| *ms > 0);
+    table.field("event retention", retention.map_or("unlimited".to_owned(), duration));
     table
 }
 

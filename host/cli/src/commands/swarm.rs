@@ -106,7 +106,7 @@ impl Session<'_> {
     pub(super) async fn call_one(&self, args: &CallArgs) -> anyhow::Result<()> {
         if args.capabilities.len() > 1 {
             let message = "a call with --agent or --leader invokes one capability";
-            return Err(fatal(Exit::Usage, message, "name one capability, or none for the first"));
+            return Err(fatal(Exit::Usage, message, "name only one"));
         }
         let mut message = Message::new(content(args.input.as_deref(), args.file.as_deref())?);
         message.namespace = self.global.namespace().to_owned();

@@ -7,8 +7,7 @@ use serde_json::json;
 use super::{Session, now, time_text};
 use crate::args::access::{CreateTokenArgs, TokenCommand};
 use crate::args::strings::to_strings;
-use crate::exit::{Exit, fatal};
-use crate::output::{Table, comma_list, notice, warn};
+use crate::output::{Table, comma_list, notice};
 
 impl Session<'_> {
     pub(super) async fn token(&self, cmd: &TokenCommand) -> anyhow::Result<()> {
@@ -31,16 +30,9 @@ impl Session<'_> {
     }
 
     async fn create_token(&self, args: &CreateTokenArgs) -> anyhow::Result<()> {
-        let CreateTokenArgs { name, role, backup_only, call_only, namespace, ttl } = args;
+        let CreateTokenArgs { name, role, backup_only, call_only, metrics_only, namespace, ttl } =
+            args;
         let is_limited = self.global.is_flag("namespace");
-        if is_limited && *backup_only {
-            let message = "--backup-only excludes --namespace: a backup holds all namespaces";
-            return Err(fatal(Exit::Usage, message, "remove --namespace"));
-        }
-        if !is_limited && self.global.given_namespace().is_some() {
-            warn("QUORATE_NAMESPACE does not limit a new token; only --namespace does");
-        }
-
         let namespaces = if is_limited { to_strings(namespace) } else { Vec::new() };
         let issued = match role {
             Some(role) => {
@@ -48,6 +40,7 @@ impl Session<'_> {
                 Issued { token: issued.token, info: TokenDetail::new(issued.info, false) }
             }
             None if *backup_only => self.client.create_backup_token(name, *ttl).await?,
+            None if *metrics_only => self.client.create_metrics_token(name, *ttl).await?,
             None => {
                 let capabilities = to_strings(call_only);
                 self.client.create_call_token(name, &capabilities, &namespaces, *ttl).await?
@@ -86,6 +79,8 @@ fn rows(tokens: &[TokenDetail]) -> Table {
 fn role_text(token: &TokenDetail) -> String {
     if token.backup_only {
         "backup-only".to_owned()
+    } else if token.metrics_only {
+        "metrics-only".to_owned()
     } else if !token.call_only.is_empty() {
         format!("call-only ({})", comma_list(&token.call_only))
     } else {

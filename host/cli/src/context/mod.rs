@@ -266,11 +266,12 @@ fn is_blank(text: &str) -> bool {
     text.trim().is_empty()
 }
 
-/// Normalises URLs. One without a scheme is HTTPS if `has_tls`, and otherwise plain HTTP.
+/// Normalises URLs. One without a scheme is HTTPS, except on loopback without `has_tls`.
 fn base_urls(urls: &[String], has_tls: bool) -> anyhow::Result<Vec<String>> {
     let parse = |url: &String| {
-        let scheme = if has_tls && !url.contains("://") { "https:" } else { "http:" };
-        parse::base_url(url).map(|url| url.replacen("http:", scheme, 1))
+        let needs_tls = has_tls && !url.contains("://");
+        parse::base_url(url)
+            .map(|url| if needs_tls { url.replacen("http://", "https://", 1) } else { url })
     };
     let urls: Result<_, _> = urls.iter().filter(|url| !is_blank(url)).map(parse).collect();
     let next = "give each node's API address as https://HOST:PORT or http://HOST:PORT";
@@ -302,6 +303,7 @@ mod tests {
         assert_eq!(resolve(Some("127.0.0.1:1"), None, file()), file());
         let other = resolve(Some("http://elsewhere:1"), None, file());
         assert_eq!(other.token, None, "the token must not go to another URL");
+        assert_eq!(resolve(Some("elsewhere:1"), None, file()).urls, ["https://elsewhere:1"]);
 
         let (urls, learned) = (vec!["https://a:1".to_owned()], vec!["https://b:1".to_owned()]);
         let secure = Context { urls, learned, ca: Some("pem".to_owned()), ..file() };

@@ -41,10 +41,9 @@ pub(super) fn config_text(
 }
 
 fn agent_section(LocalAgent { name, plugin, slots, http, swarms }: &LocalAgent) -> String {
-    // Older binaries do not know the key.
-    let swarms = if swarms.is_empty() { String::new() } else { format!("swarms = {swarms:?}\n") };
     format!(
-        "[[agent]]\nname = \"{name}\"\nplugin = \"{plugin}\"\nslots = {slots}\nhttp = {http:?}\n{swarms}\n"
+        "[[agent]]\nname = \"{name}\"\nplugin = \"{plugin}\"\nslots = {slots}\nhttp = {http:?}\n\
+         swarms = {swarms:?}\n\n"
     )
 }
 

@@ -403,12 +403,11 @@ fn members(spec: &LocalClusterSpec, dir: &Path) -> anyhow::Result<Vec<MemberPlan
             );
             let port = config.api.listen.port();
             let wanted = spec.first_api_port.map(|first| first.saturating_add(u16::from(index)));
-            if wanted.is_some_and(|wanted| wanted != port) {
-                crate::output::warn(format!(
-                    "--port has no effect: `api.listen` in {} has port {port}",
-                    file.display()
-                ));
-            }
+            ensure!(
+                wanted.is_none_or(|wanted| wanted == port),
+                "`api.listen` in {} has port {port}; omit --port, or pass another --data",
+                file.display()
+            );
             (config.node.listen, config.api.listen)
         } else {
             let api = match spec.first_api_port {

@@ -3,13 +3,12 @@
 use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use quorate_client::{Client, ClientOptions};
 use quorate_node::NodeConfig;
-use quorate_types::ErrorCode;
-use quorate_types::member::{Labels, NewMember};
+use quorate_types::member::Labels;
 
 use super::{LocalAgent, LocalCluster, MemberPlan, NodeProcess, add_agents, config_text};
 use crate::keys::read_or_create_key;
@@ -110,7 +109,7 @@ impl LocalCluster {
             for index in batch {
                 let node = &self.nodes[*index];
                 if let (None, Some(new)) = (&node.child, &node.join) {
-                    admit(&client, new, timeout).await?;
+                    client.add_worker(new.id, &new.name, &new.peer, &new.address.into()).await?;
                     // Without the copy, the worker compiles for itself.
                     copy_compile_cache(&self.nodes[0].file, &node.file).ok();
                     self.start_node(*index)?;
@@ -121,18 +120,5 @@ impl LocalCluster {
             }
         }
         Ok(())
-    }
-}
-
-/// Adds a worker as a member. A new cluster can be ready before it has raised its feature level.
-async fn admit(client: &Client, new: &NewMember, timeout: Duration) -> anyhow::Result<()> {
-    let deadline = Instant::now() + timeout;
-    loop {
-        let added = client.add_worker(new.id, &new.name, &new.peer, &new.address.into()).await;
-        let is_early = added.as_ref().is_err_and(|it| it.code() == Some(ErrorCode::NeedsUpgrade));
-        if !is_early || Instant::now() >= deadline {
-            return Ok(added?);
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

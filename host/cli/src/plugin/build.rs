@@ -65,6 +65,12 @@ pub(crate) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
         Lang::C => c::build(dir, project)?,
         Lang::Go => go::build(dir, project)?,
     }
+
+    if project.weighs_load_only {
+        let mut bytes = read(&dir.join(&component))?;
+        quorate_node::declare_load_only(&mut bytes);
+        write(&dir.join(&component), bytes)?;
+    }
     Ok(dir.strip_prefix(".").unwrap_or(dir).join(component))
 }
 

@@ -61,7 +61,7 @@ pub(crate) fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
 /// before it fills the memory. A worker's source file is built first.
 pub(crate) fn read_for_upload(file: &Path) -> anyhow::Result<Vec<u8>> {
     if source::is_source(file) {
-        return Ok(source::Worker::new(file, None).build()?.component);
+        return source::Worker::new(file, None).build();
     }
     if file.exists() && !file.is_dir() { crate::input::bytes(file) } else { read(file) }
 }

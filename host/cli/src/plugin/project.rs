@@ -27,6 +27,9 @@ pub(crate) struct Project {
     pub(crate) name: String,
     pub(crate) world: World,
     pub(crate) lang: Lang,
+    /// For a balancer: whether any agent will do, so that a native fallback may pick after an error.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) weighs_load_only: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -89,6 +92,10 @@ pub(crate) fn is_component(path: &Path) -> bool {
 }
 
 impl Project {
+    pub(crate) const fn new(name: String, world: World, lang: Lang) -> Self {
+        Self { name, world, lang, weighs_load_only: false }
+    }
+
     pub(crate) fn component(&self) -> String {
         format!("{}.wasm", self.name)
     }
@@ -166,7 +173,7 @@ mod tests {
         for lang in Lang::value_variants() {
             for world in World::value_variants() {
                 let dir = parent.path().join(format!("{lang:?}-{world:?}"));
-                let project = Project { name: "abc".to_owned(), world: *world, lang: *lang };
+                let project = Project::new("abc".to_owned(), *world, *lang);
                 if *lang == Lang::Ts && *world != World::Agent {
                     assert!(project.create(&dir).is_err() && !dir.exists());
                     continue;
@@ -187,7 +194,7 @@ mod tests {
     fn plugin_directory_resolves_to_component() {
         let parent = tempfile::tempdir().expect("temp dir");
         let dir = parent.path().join("mine");
-        let project = Project { name: "mine".to_owned(), world: World::Agent, lang: Lang::C };
+        let project = Project::new("mine".to_owned(), World::Agent, Lang::C);
         project.create(&dir).expect("created");
         assert_eq!(try_component_of(dir.clone()).expect("valid"), dir.join("mine.wasm"));
         for other in [parent.path().to_owned(), dir.join("working.c"), "no/such/file".into()] {

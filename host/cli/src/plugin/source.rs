@@ -10,7 +10,7 @@ use std::{env, fs};
 
 use anyhow::Context as _;
 use quorate_node::source::{Description, Source, WorkerOptions};
-use quorate_types::Digest;
+use quorate_types::{Digest, parse};
 use serde::Deserialize;
 
 use self::interpreter::{Interpreter, Language};
@@ -43,15 +43,12 @@ struct Packaged {
     entry: String,
     capabilities: Vec<String>,
     pausing: BTreeSet<String>,
+    failing: Option<BTreeSet<String>>,
     queues: BTreeSet<String>,
+    uses_client: bool,
     watch: Vec<PathBuf>,
     #[serde(flatten)]
     options: WorkerOptions,
-}
-
-pub(crate) struct Built {
-    pub(crate) component: Vec<u8>,
-    pub(crate) name: String,
 }
 
 /// A worker's main file.
@@ -84,12 +81,17 @@ impl Worker {
         self
     }
 
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
     /// The local files that the builds so far have read.
     pub(crate) const fn inputs(&self) -> &BTreeSet<PathBuf> {
         &self.inputs
     }
 
-    pub(crate) fn build(&mut self) -> anyhow::Result<Built> {
+    /// Returns the component.
+    pub(crate) fn build(&mut self) -> anyhow::Result<Vec<u8>> {
         let shown = self.entry.display().to_string();
         crate::exit::read(&self.entry, "pass the file that creates the Worker")?;
         let entry = std::path::absolute(&self.entry)?;
@@ -106,9 +108,7 @@ impl Worker {
         let read = packaged.iter().flat_map(|packaged| &packaged.watch);
         self.inputs.extend(read.map(|path| folder.join(path)));
 
-        let Some(Packaged { entry, capabilities, pausing, queues, options, .. }) =
-            (if ran? { packaged } else { None })
-        else {
+        let Some(packaged) = (if ran? { packaged } else { None }) else {
             let message = format!(
                 "{} cannot be prepared for the sandbox; nothing has changed",
                 quote(&shown)
@@ -120,12 +120,19 @@ impl Worker {
         let archive = quorate_node::archive::pack(&out.path().join("app"))
             .with_context(|| format!("cannot pack the files of {shown}"))?;
 
-        let name = self.name.clone();
-        let description =
-            Description { name: name.clone(), entry, capabilities, pausing, queues, options };
+        let description = Description {
+            name: self.name.clone(),
+            entry: packaged.entry,
+            capabilities: packaged.capabilities,
+            pausing: packaged.pausing,
+            failing: packaged.failing,
+            queues: packaged.queues,
+            uses_client: Some(packaged.uses_client),
+            options: packaged.options,
+        };
         let interpreter = interpreter.component()?;
         let source = Source { interpreter: &interpreter, description, archive: &archive };
-        Ok(Built { component: source.encode(), name })
+        Ok(source.encode())
     }
 
     /// Installs the packages. Returns the interpreter, and the command of its packaging script.
@@ -161,14 +168,13 @@ impl Worker {
 /// Reads requirements for use in another folder, without the client library, which is built in.
 fn requirements(file: &Path, depth: usize) -> anyhow::Result<String> {
     anyhow::ensure!(depth < 8, "{} includes itself", file.display());
-    let text =
-        fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let unreadable = || format!("cannot read {}", file.display());
+    let bytes = fs::read(file).with_context(unreadable)?;
+    let text = parse::text(&bytes).with_context(unreadable)?;
     let folder = file.parent().unwrap_or(file);
 
     let mut kept = String::new();
-    for line in
-        text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace("\\\n", " ").lines()
-    {
+    for line in text.replace("\r\n", "\n").replace("\\\n", " ").lines() {
         let line = line.trim();
         let line = line.strip_prefix("-e ").map_or(line, str::trim);
         let is_name = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);

@@ -142,7 +142,7 @@ pub(super) fn runtime(lang: Lang) -> &'static [TemplateFile] {
 pub(super) fn wit(world: World) -> &'static [TemplateFile] {
     match world {
         World::Balancer => contract!(
-            "balancing.wit" from "balancer-0.3.0/balancing.wit",
+            "balancing.wit" from "balancer/balancing.wit",
             "deps/common/types.wit" from "common/types.wit"
         ),
         World::Failure => contract!(

@@ -17,6 +17,7 @@ use quorate_types::schedule::Overlap;
 use super::{arguments, has_type, read, value_of};
 use crate::args::cluster::{ClusterCommand, ClusterSecretCommand};
 use crate::args::policy::Slot;
+use crate::args::quota::QuotaFlag;
 use crate::args::redaction::{HIDDEN, SECRET_COMMAND};
 use crate::args::run::Chaos;
 use crate::args::schedule::ScheduleCommand;
@@ -146,6 +147,7 @@ fn member(place: &str, arg: &Arg, text: &str) -> Option<String> {
         debug::<Overlap>,
         debug::<Phase>,
         debug::<Profile>,
+        debug::<QuotaFlag>,
         debug::<Role>,
         debug::<SimSlot>,
         debug::<Slot>,

@@ -20,7 +20,7 @@ use quorate_types::secret::check_variables;
 use quorate_types::service::Consistency;
 use serde_json::json;
 
-use super::source::apply_options;
+use super::redeploy::Request;
 use super::{check_is_agent, declared_name, instance, not_a_component};
 use crate::args::deploy::{DeployArgs, DeploymentCommand, ScaleArgs};
 use crate::args::strings::{Label, Setting, to_strings};
@@ -29,7 +29,7 @@ use crate::commands::wait_hint::with_hint;
 use crate::commands::{Session, consistency, or_dash, prior_state};
 use crate::deadline;
 use crate::exit::{Exit, fatal};
-use crate::output::{Table, comma_list, notice, quote, warn};
+use crate::output::{Table, comma_list, notice, quote};
 use crate::plugin::source::is_source;
 use crate::plugin::{PluginRef, warn_of_fake_network};
 
@@ -41,8 +41,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const NOTE_INTERVAL: Duration = Duration::from_secs(2);
 /// Without `--timeout`, a command gives up on replicas that cannot run after this long,
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(3);
-/// and on replicas that are still starting or stopping after this long.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
+/// and on replicas that are still starting or stopping after this long. A stopping replica first
+/// finishes its work, which may take ten minutes by default.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(630);
+
+/// A component that the cluster holds as a blob.
+struct Stored {
+    /// The name of its deployment.
+    name: String,
+    digest: Digest,
+    /// Absent for a plugin that the cluster had already.
+    bytes: Option<Bytes>,
+}
 
 impl Session<'_> {
     pub(super) async fn deployment(&self, cmd: &DeploymentCommand) -> anyhow::Result<()> {
@@ -75,13 +85,14 @@ impl Session<'_> {
     }
 
     async fn deploy(&self, args: &DeployArgs) -> anyhow::Result<()> {
-        let mut spec = spec_of(args)?;
-        for archive in instance::apply(&args.instance, &mut spec)?.into_values() {
+        let mut flags = spec_of(args)?;
+        for archive in instance::apply(&args.instance, &mut flags)?.into_values() {
             crate::commands::upload(&self.client, archive).await?;
         }
 
+        let request = Request { args, flags: &flags, is_repeat: false };
         if is_source(Path::new(&*args.component)) {
-            return self.deploy_source(args, spec).await;
+            return self.deploy_source(request).await;
         }
         if args.watch {
             let message = "--watch needs a worker's source file, such as worker.py".to_owned();
@@ -91,31 +102,22 @@ impl Session<'_> {
         // The node looks a release up, because a token for one namespace cannot list the plugins.
         let release = args.component.parse().ok().filter(|_| !Path::new(&*args.component).exists());
         let Some(PluginRef { name, version }) = release else {
-            let (name, digest) = self.store(args, &mut spec).await?;
-            return self.deploy_blob(&name, digest, &spec, args.no_wait).await;
+            let Stored { name, digest, bytes } = self.store(args, &flags).await?;
+            let id = DeploymentName::new(self.global.namespace(), &name);
+            let spec = self.settings_for(&id, request, bytes.as_deref()).await?;
+            return self.commit(&id, self.client.deploy(&id, digest, &spec), args.no_wait).await;
         };
+
         let id =
             DeploymentName::new(self.global.namespace(), args.name.as_deref().unwrap_or(&name));
-        let request = self.client.deploy_release(&id, &name, version, &spec);
-        self.commit(&id, &spec, request, args.no_wait).await
-    }
-
-    pub(super) async fn deploy_blob(
-        &self,
-        name: &str,
-        digest: Digest,
-        spec: &DeploymentSpec,
-        no_wait: bool,
-    ) -> anyhow::Result<()> {
-        let id = DeploymentName::new(self.global.namespace(), name);
-        self.commit(&id, spec, self.client.deploy(&id, digest, spec), no_wait).await
+        let spec = self.settings_for(&id, request, None).await?;
+        self.commit(&id, self.client.deploy_release(&id, &name, version, &spec), args.no_wait).await
     }
 
     /// Sends a deployment's `request`, and says what it has changed.
-    async fn commit(
+    pub(super) async fn commit(
         &self,
         id: &DeploymentName,
-        spec: &DeploymentSpec,
         request: impl Future<Output = Result<DeploymentView, ClientError>>,
         no_wait: bool,
     ) -> anyhow::Result<()> {
@@ -125,21 +127,11 @@ impl Session<'_> {
         if let Ok(before) = before {
             print_changes(&before, &view);
         }
-        if view.spec.level() < spec.level() {
-            warn(
-                "the deployment lacks some of these settings, which a node of an earlier release \
-                 ignores; upgrade all nodes, and deploy again",
-            );
-        }
         self.finish(view, no_wait).await
     }
 
-    /// Makes sure that the cluster stores a component. Returns the deployment's name and the blob.
-    async fn store(
-        &self,
-        args: &DeployArgs,
-        spec: &mut DeploymentSpec,
-    ) -> anyhow::Result<(String, Digest)> {
+    /// Makes sure that the cluster stores a component.
+    async fn store(&self, args: &DeployArgs, spec: &DeploymentSpec) -> anyhow::Result<Stored> {
         let component = &*args.component;
         let name = args.name.as_deref();
         let shipped = builtin::find(component).filter(|found| found.world == World::Agent);
@@ -148,32 +140,34 @@ impl Session<'_> {
                 (Bytes::from_static(found.bytes), name.or_else(|| Some(found.name.to_owned())))
             }
             (None, name) => match self.source_of(component, None).await? {
-                PolicySource::Blob(digest, plugin) => return Ok((name.unwrap_or(plugin), digest)),
+                PolicySource::Blob(digest, plugin) => {
+                    return Ok(Stored { name: name.unwrap_or(plugin), digest, bytes: None });
+                }
                 PolicySource::Component(bytes, _stem) => (bytes, name),
                 PolicySource::Builtin(other) => return Err(not_a_component(&other)),
             },
         };
         check_is_agent(component, &bytes)?;
         warn_of_fake_network(component, &bytes);
-        apply_options(&bytes, args, spec);
         let has_source = Source::read(&bytes).is_ok_and(|source| source.is_some());
         if name.is_none() && (has_source || bytes.len() <= COMPILED_HERE_BYTES_MAX) {
             name = Some(declared_name(component, &bytes)?);
         }
         let digest = crate::commands::upload(&self.client, bytes.clone()).await?.sha256;
         if let Some(name) = name {
-            return Ok((name, digest));
+            return Ok(Stored { name, digest, bytes: Some(bytes) });
         }
 
         // Only running a component reveals its name, and the leader has to compile it anyway.
         let file = crate::plugin::project::try_component_of(component.into())?;
         let id = DeploymentName::new(self.global.namespace(), &program_name(&bytes, &file));
         let check = self.client.check_deployment(&id, digest, spec);
-        match with_hint(check, async { notice(CHECKING) }).await {
-            Ok(checked) => Ok((checked.plugin, digest)),
-            // An earlier release lacks the route. Any other error comes again with the deployment.
-            Err(_) => Ok((declared_name(component, &bytes)?, digest)),
-        }
+        let name = match with_hint(check, async { notice(CHECKING) }).await {
+            Ok(checked) => checked.plugin,
+            // The deployment itself reports the error, under its real name.
+            Err(_) => declared_name(component, &bytes)?,
+        };
+        Ok(Stored { name, digest, bytes: Some(bytes) })
     }
 
     async fn finish(&self, view: DeploymentView, no_wait: bool) -> anyhow::Result<()> {
@@ -188,7 +182,7 @@ impl Session<'_> {
 
     /// Waits until the deployments of a plugin run its current version.
     pub(super) async fn await_upgrade(&self, plugin: &str) -> anyhow::Result<usize> {
-        // Older nodes have no deployments, and the upgrade itself has succeeded.
+        // The upgrade itself has succeeded, even if its progress cannot be read.
         let Ok(all) = self.client.deployments(None, Consistency::Linearizable).await else {
             return Ok(0);
         };
@@ -255,7 +249,7 @@ impl Session<'_> {
     }
 }
 
-pub(super) fn is_not_found(error: &ClientError) -> bool {
+pub(in crate::commands) fn is_not_found(error: &ClientError) -> bool {
     error.kind() == Some(ProblemKind::NotFound)
 }
 
@@ -304,8 +298,8 @@ fn spec_of(args: &DeployArgs) -> anyhow::Result<DeploymentSpec> {
         }
     };
     let grants = args.grants.iter().map(grant).collect::<anyhow::Result<_>>()?;
-    let replicas =
-        if args.every_node { Replicas::EveryNode } else { Replicas::Count(args.replicas) };
+    let count = Replicas::Count(args.replicas.unwrap_or(1));
+    let replicas = if args.every_node { Replicas::EveryNode } else { count };
     let mut spec = DeploymentSpec::new(replicas);
     (spec.on, spec.slots, spec.weight, spec.fresh) =
         (on, args.concurrency.unwrap_or(1), args.weight.unwrap_or(1), args.fresh);
@@ -391,25 +385,16 @@ fn print_changes(before: &DeploymentView, after: &DeploymentView) {
             after.name
         ));
     }
-    let defaults = settings(&DeploymentSpec::default());
-    let mut reset: Vec<&str> = Vec::new();
+
     let pairs = settings(&before.spec).into_iter().zip(settings(&after.spec));
-    for (((setting, old), (_setting, new)), (_same, default)) in pairs.zip(defaults) {
+    for ((setting, old), (_setting, new)) in pairs {
         if old != new {
-            reset.extend((new == default).then_some(setting));
             print(setting, &shown(old), &shown(new));
         }
     }
-    if !reset.is_empty() {
-        warn(format!(
-            "back at the default: {}; a deploy replaces every setting, so repeat the flags of those \
-             to keep",
-            reset.join(", ")
-        ));
-    }
 }
 
-fn rows(deployments: &[DeploymentView]) -> Table {
+pub(super) fn rows(deployments: &[DeploymentView]) -> Table {
     let mut table = Table::new(&["NAME", "NAMESPACE", "PLUGIN", "RUNNING", "STATE", "REASON"]);
     for view in deployments {
         table.row([

@@ -27,7 +27,7 @@ struct Serving<'a> {
 
 impl Session<'_> {
     pub(super) async fn proxy(&self, args: &ProxyArgs) -> anyhow::Result<()> {
-        let profile = AgentProfile::new(label_map(&args.labels), args.weight, true);
+        let profile = AgentProfile::new(label_map(&args.labels)?, args.weight, true);
         profile.check().map_err(invalid)?;
 
         let options = UpstreamOptions {

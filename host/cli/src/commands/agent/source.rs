@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use quorate_node::source::{Source, WorkerOptions};
-use quorate_types::deployment::DeploymentSpec;
+use quorate_types::deployment::DeploymentName;
 
-use crate::args::deploy::DeployArgs;
+use super::redeploy::Request;
 use crate::commands::Session;
 use crate::exit::{classify, describe};
 use crate::output::{notice, notice_lines};
-use crate::plugin::source::{Built, Worker};
+use crate::plugin::source::Worker;
 
 /// The interval at which the files are checked. There are few, and an editor may replace them.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -20,21 +19,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 type Stamps = BTreeMap<PathBuf, Option<(SystemTime, u64)>>;
 
 impl Session<'_> {
-    pub(super) async fn deploy_source(
-        &self,
-        args: &DeployArgs,
-        spec: DeploymentSpec,
-    ) -> anyhow::Result<()> {
+    pub(super) async fn deploy_source(&self, mut request: Request<'_>) -> anyhow::Result<()> {
+        let args = request.args;
         let worker = Worker::new(Path::new(&*args.component), args.name.as_deref());
+        let id = DeploymentName::new(self.global.namespace(), worker.name());
+
+        let spec = self.settings_for(&id, request, None).await?;
         let mut worker = worker.with_variables(&spec.env, &spec.secrets);
         if !args.watch {
-            return self.build_and_deploy(&mut worker, args, spec).await;
+            return self.build_and_deploy(&mut worker, &id, request).await;
         }
 
         loop {
             let began = SystemTime::now();
-            if let Err(error) = self.build_and_deploy(&mut worker, args, spec.clone()).await {
-                report(&error);
+            match self.build_and_deploy(&mut worker, &id, request).await {
+                Ok(()) => request.is_repeat = true,
+                Err(error) => report(&error),
             }
             notice("watching for changes; press Ctrl-C to stop");
             changed_since(&worker, began).await;
@@ -44,27 +44,14 @@ impl Session<'_> {
     async fn build_and_deploy(
         &self,
         worker: &mut Worker,
-        args: &DeployArgs,
-        mut spec: DeploymentSpec,
+        id: &DeploymentName,
+        request: Request<'_>,
     ) -> anyhow::Result<()> {
-        let Built { component, name } = worker.build()?;
-        apply_options(&component, args, &mut spec);
+        let component = worker.build()?;
+        let spec = self.settings_for(id, request, Some(&component)).await?;
 
         let digest = crate::commands::upload(&self.client, component.into()).await?.sha256;
-        self.deploy_blob(&name, digest, &spec, args.no_wait).await
-    }
-}
-
-/// If the component has a worker's source, its options apply where no flag is given.
-pub(super) fn apply_options(component: &[u8], args: &DeployArgs, spec: &mut DeploymentSpec) {
-    let Ok(Some(source)) = Source::read(component) else { return };
-
-    let WorkerOptions { concurrency, weight, labels, swarms } = source.description.options;
-    spec.slots = args.concurrency.or(concurrency).unwrap_or(spec.slots);
-    spec.weight = args.weight.or(weight).unwrap_or(spec.weight);
-    spec.swarms.extend(swarms);
-    for (name, value) in labels {
-        spec.labels.entry(name).or_insert(value);
+        self.commit(id, self.client.deploy(id, digest, &spec), request.args.no_wait).await
     }
 }
 

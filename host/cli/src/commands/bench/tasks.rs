@@ -1,6 +1,6 @@
 //! `quorate bench tasks`: submitters and workers on a queue and a capability of their own.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
@@ -148,7 +148,8 @@ async fn cancel_waiting(bench: &Bench) -> anyhow::Result<()> {
             if tasks.is_empty() {
                 break;
             }
-            try_join_all(tasks.iter().map(|task| client.cancel(task.id))).await?;
+            let cancels = tasks.iter().map(|task| client.cancel_within(task.id, Duration::ZERO));
+            try_join_all(cancels).await?;
         }
     }
     Ok(())

@@ -22,7 +22,7 @@ use crate::args::bft::{AuthArgs, BftMemberCommand, PinArgs};
 use crate::args::policy::Slot;
 use crate::commands::{Session, timeout};
 use crate::exit::{Exit, fatal};
-use crate::output::{notice, quote, warn};
+use crate::output::{notice, quote};
 
 /// Interval between polls of a node that has not seen a decision yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -55,9 +55,9 @@ impl Session<'_> {
     pub(crate) async fn change_slot(&self, args: &PinArgs) -> anyhow::Result<()> {
         let PinArgs { slot, pin, config, unpin, auth } = args;
         if *unpin && !config.is_empty() {
-            warn("--config has no effect with --unpin");
+            return Err(fatal(Exit::Usage, "--unpin takes no --config", "remove --config"));
         }
-        let config = &if *unpin { String::new() } else { config.to_string() };
+        let config = &config.to_string();
         let is_valid = match slot {
             Slot::Balancer | Slot::Failure => true,
             Slot::Other(name) => name.starts_with(AGENT_SLOT_PREFIX) && config.is_empty(),

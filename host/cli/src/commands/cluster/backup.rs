@@ -11,7 +11,6 @@ use quorate_client::ClientError;
 use quorate_node::storage::{BackupReport, Check, inspect_backup, inspect_backup_stream};
 use quorate_node::{BackupError, sync_name};
 use quorate_types::NodeId;
-use quorate_types::feature_level::FEATURE_LEVEL_BACKUPS;
 
 use crate::args::cluster::BackupArgs;
 use crate::commands::Session;
@@ -114,9 +113,7 @@ impl Session<'_> {
 
     /// A failure is only a warning, because the backup itself is good.
     async fn record_backup(&self, contents: &BackupReport) {
-        if contents.head.feature_level >= FEATURE_LEVEL_BACKUPS
-            && let Err(error) = self.client.record_backup(contents.head.taken).await
-        {
+        if let Err(error) = self.client.record_backup(contents.head.taken).await {
             warn(format!("the backup is complete, but the cluster has not recorded it: {error}"));
         }
     }
@@ -166,6 +163,9 @@ pub(crate) fn backup_table(file: &Path, contents: &BackupReport) -> Table {
     }
     let omitted = if contents.head.blobs { "" } else { " (omitted)" };
     table.field("blobs", format!("{}{omitted}", contents.blobs));
+    if let Some(height) = contents.head.council_height {
+        table.field("decisions", format!("up to height {height}"));
+    }
     table.field("digest", contents.digest);
     table
 }

@@ -30,7 +30,7 @@ impl Session<'_> {
         &self,
         change: impl AsyncFn() -> Result<(), ClientError>,
     ) -> Result<(), ClientError> {
-        // Without a status, as from an older node, the change gets its one attempt.
+        // Without a status, the change gets its one attempt.
         let status = async || self.client.blob_status().await.unwrap_or_default();
         repeat_while_copying(change, status, notice).await
     }

@@ -16,7 +16,7 @@ use crate::exit::{Exit, fatal};
 use crate::output::{notice, warn};
 
 /// The time that running tasks and calls get to finish if `--timeout` is not given.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Session<'_> {

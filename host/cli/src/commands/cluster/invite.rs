@@ -10,25 +10,19 @@ use super::restrict;
 use crate::args::cluster::{InviteArgs, InviteCommand};
 use crate::commands::{Session, now, or_dash, time_text};
 use crate::exit::{Exit, fatal};
-use crate::output::{Table, comma_list, notice, warn};
+use crate::output::{Table, comma_list, notice};
 
 impl Session<'_> {
     pub(super) async fn invite(&self, args: &InviteArgs) -> anyhow::Result<()> {
         match &args.subcommand {
             None => {
-                let is_from_variable =
-                    !self.global.is_flag("namespace") && self.global.given_namespace().is_some();
-                if args.restricted && is_from_variable {
-                    warn("QUORATE_NAMESPACE restricts the invited nodes to that namespace");
-                }
-
                 let issued = match (args.role, restriction_of(args)?) {
                     (_, Some(it)) => {
                         self.client.invite_restricted(args.uses, args.ttl, &it).await?
                     }
                     (NodeRole::Server, None) => self.client.invite(args.uses, args.ttl).await?,
                     (NodeRole::Worker, None) => {
-                        self.client.invite_workers(args.uses, args.ttl).await?
+                        self.client.invite_unrestricted(args.uses, args.ttl).await?
                     }
                 };
                 // Print only the join token, for use in shell substitutions.
@@ -38,11 +32,6 @@ impl Session<'_> {
                 notice(&format!(
                     "note: invitation {id} admits {uses} {role}{plural} until {expires}; keep it secret"
                 ));
-                if role.is_worker() && !args.restricted {
-                    notice(
-                        "note: these workers have an administrator's rights; prefer --restricted",
-                    );
-                }
                 notice("next, on each new machine: quorate node start --dir DIR --join TOKEN");
                 Ok(())
             }
@@ -70,15 +59,11 @@ fn restriction_of(args: &InviteArgs) -> anyhow::Result<Option<Restriction>> {
         ));
     }
     let has_details = !restriction.labels.is_empty() || !restriction.hosts.is_empty();
-    if has_details && !args.restricted {
+    if has_details && !args.is_restricted() {
         let cause = "--label and --host are for restricted workers";
-        return Err(fatal(Exit::Usage, cause, "add --role worker --restricted"));
+        return Err(fatal(Exit::Usage, cause, "pass --role worker, without --unrestricted"));
     }
-    // An alias may pass --namespace to every command, so it is no error.
-    if !args.restricted && restriction.is_limited() {
-        warn("--namespace has no effect without --restricted: the nodes can use all namespaces");
-    }
-    Ok(args.restricted.then_some(restriction))
+    Ok(args.is_restricted().then_some(restriction))
 }
 
 fn rows(invitations: &[WithRestriction<InvitationInfo>]) -> Table {

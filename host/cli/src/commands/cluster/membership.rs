@@ -123,7 +123,7 @@ impl Session<'_> {
     }
 
     /// Takes away the votes of a member that is down, and returns the number of voters left. Returns
-    /// `None` if the member is up, has no vote, or the cluster's feature level does not allow it.
+    /// `None` if the member is up or has no vote, or if the cluster refuses the remaining voters.
     async fn drop_lost_voter(&self, node: NodeId) -> anyhow::Result<Option<usize>> {
         if !self.is_lost(node).await? {
             return Ok(None);

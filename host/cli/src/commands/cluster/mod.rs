@@ -148,8 +148,8 @@ mod tests {
         NodeView {
             node: NodeId(node),
             groups: vec![group],
-            feature_level: 1,
-            knows_level: 1,
+            feature_level: 28,
+            knows_level: 28,
             policies: BTreeMap::new(),
         }
     }

@@ -39,6 +39,12 @@ pub(crate) fn restore(args: &RestoreArgs, output: Output) -> anyhow::Result<()> 
     drop(progress);
     let (reset, contents) = restored.map_err(|error| restore_error(error, args, &config))?;
     warn_of_retired_secret(&reset);
+    if reset.has_other_council {
+        warn(
+            "the backup's decisions were left out, because this node's council has another genesis. \
+             To keep them, put the old genesis.toml into council.dir, and restore again",
+        );
+    }
     if contents.head.cluster != reset.cluster {
         warn(format!(
             "the backup is of cluster `{}`, but this node's cluster is `{}`; the old worker nodes can \
@@ -113,7 +119,7 @@ fn recovery_notices(reset: &NewGeneration) -> Vec<String> {
         ));
         condition = "once you have copied the blobs, ";
     } else {
-        // A missing attachment cannot be told from a checksum.
+        // Until the log records an attachment, it cannot be told from a checksum.
         lines.push(format!(
             "note: if your values mention attachments, {node} may lack the newest. Copy them before \
              you start the node: {}",

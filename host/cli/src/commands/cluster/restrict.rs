@@ -5,7 +5,7 @@ use quorate_types::restriction::Restriction;
 use serde_json::json;
 
 use crate::commands::Session;
-use crate::output::{notice, warn};
+use crate::output::notice;
 
 impl Session<'_> {
     /// Keeps the parts of the member's record that `new` leaves empty.
@@ -14,12 +14,6 @@ impl Session<'_> {
         node: NodeId,
         mut new: Restriction,
     ) -> anyhow::Result<()> {
-        // A node never regains a namespace, so a variable that was set for other commands is ignored.
-        if !self.global.is_flag("namespace") && self.global.given_namespace().is_some() {
-            warn("QUORATE_NAMESPACE does not restrict a node; only --namespace does");
-            new.namespaces.clear();
-        }
-
         let members = self.client.members_with_restrictions().await?;
         if let Some(member) = members.into_iter().find(|it| it.record.member.node == node) {
             let old = member.restriction.unwrap_or_default();

@@ -11,6 +11,7 @@ use code_index_format::Query;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_client::{CallRequest, Client, EventStream};
 use quorate_types::limits::INLINE_BYTES_MAX;
+use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{Digest, Payload, TaskId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -190,7 +191,8 @@ impl Demo {
         let mut stored = Vec::new();
         for shard in shards {
             let shard = Bytes::from(shard);
-            digests.push(self.client.put_blob(shard.clone()).await?.sha256);
+            let put = self.client.put_blob_in(NAMESPACE_DEFAULT, shard.clone(), None);
+            digests.push(put.await?.sha256);
             stored.push(shard);
         }
         Ok((digests, stored))

@@ -6,6 +6,7 @@ use std::time::Instant;
 use anyhow::Context as _;
 use bytes::Bytes;
 use code_index_format::{Input, encode_task};
+use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{Digest, Payload, Retry, TaskSpec};
 use tokio::task::{JoinError, JoinSet};
 
@@ -82,7 +83,7 @@ pub(crate) struct Stored {
 
 pub(crate) async fn upload(demo: &Demo, id: u32, content: Bytes) -> anyhow::Result<Stored> {
     let started = Instant::now();
-    let put = demo.client.put_blob(content).await;
+    let put = demo.client.put_blob_in(NAMESPACE_DEFAULT, content, None).await;
     let digest = put.with_context(|| format!("cannot upload file {id}"))?.sha256;
     Ok(Stored { id, digest, started, stored: Instant::now() })
 }

@@ -22,6 +22,8 @@ use crate::signals::{Signals, StopSignal};
 
 /// Time limit for releasing a lock that was already lost.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time limit for checking that a lock was still held when its command ended.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time that the nodes get to accept a connection, however short `--wait` is.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// Pause before watching the holder again after an error.
@@ -145,13 +147,34 @@ impl Session<'_> {
             biased;
             () = self.lost(held) => lost(),
             code = running.wait() => match code? {
-                Some(code) => return Ok(code),
+                Some(code) => return self.confirm_held(held, code).await.map(|()| code),
                 None => lost(),
             },
             () = deadline::reached() => deadline::error().context("the command was killed"),
         };
         running.kill().await;
         Err(error)
+    }
+
+    /// Fails if the lock was lost by the time that its command ended with `code`. The news of a loss
+    /// can arrive after the command's exit, for example if this process was frozen.
+    async fn confirm_held(&self, held: &Held<'_>, code: i32) -> anyhow::Result<()> {
+        let read = held.link.lock_info(self.global.namespace(), held.kind, held.name);
+        let is_held = tokio::select! {
+            biased;
+            () = held.lease.lost() => false,
+            read = tokio::time::timeout(CONFIRM_TIMEOUT, read) => match read {
+                Ok(Ok((info, _revision))) => info.holder.is_some_and(|it| it.token == held.token),
+                // Without an answer, the keepalives still show that the lease has not expired.
+                Ok(Err(_)) | Err(_) => true,
+            },
+        };
+
+        if is_held {
+            return Ok(());
+        }
+        let effect = format!("; the command exited with {code}, but may have run without it");
+        Err(self.lost_error(held, &effect))
     }
 }
 

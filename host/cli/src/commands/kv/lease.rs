@@ -53,16 +53,13 @@ impl Session<'_> {
         }
     }
 
-    /// Fails if `--namespace` names a namespace that does not have the lease.
+    /// Fails if the given namespace does not have the lease.
     async fn check_lease_namespace(
         &self,
         link: &StreamSession,
         lease: LeaseId,
     ) -> anyhow::Result<()> {
-        if !self.global.is_flag("namespace") {
-            return Ok(());
-        }
-        let namespace = self.global.namespace();
+        let Some(namespace) = self.global.given_namespace() else { return Ok(()) };
         if has_lease(link, namespace, lease).await? {
             return Ok(());
         }

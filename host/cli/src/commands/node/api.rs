@@ -90,6 +90,7 @@ impl ApiServer {
         let builtins = quorate_node::builtin_policies();
         options.builtins =
             builtins.map(|(name, bytes)| (name.to_owned(), Bytes::from_static(bytes))).collect();
+        options.default_on_error = quorate_node::default_on_error;
         options.builtin_plugins = quorate_node::builtin_plugins(&config.node.data_dir);
         let (mut hosts, mut renewal) = (config.api_hosts(), None);
         if let Some(mut certificates) = credentials.certificates {

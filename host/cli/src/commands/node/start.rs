@@ -1,5 +1,7 @@
 //! `quorate node start`: creates a cluster, joins one, or restarts the node in a directory.
 
+use std::io;
+use std::net::{IpAddr, TcpListener};
 use std::path::absolute;
 use std::time::{Duration, SystemTime};
 
@@ -21,7 +23,7 @@ use crate::exit::{Exit, fatal};
 
 /// Time to join by invitation. It outlasts an election and a slow name lookup.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
-/// Time of one attempt to join through the seeds. The first node waits this long for a cluster.
+/// Time of one attempt to join through the seeds. The first node then asks to create a cluster.
 const SEED_TIMEOUT: Duration = Duration::from_secs(5);
 /// A join that takes longer answers health checks, with a certificate that may be provisional.
 const QUIET_JOIN: Duration = Duration::from_millis(500);
@@ -76,6 +78,17 @@ pub(super) fn explain(error: SetupError) -> anyhow::Error {
     }
 }
 
+/// Chooses a port that is free at this address too, and not only on the loopback interface.
+fn free_port(ip: IpAddr) -> io::Result<u16> {
+    loop {
+        let port = crate::ports::free().map_err(io::Error::other)?.port();
+        match TcpListener::bind((ip, port)) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+            Ok(_) | Err(_) => return Ok(port),
+        }
+    }
+}
+
 /// Brings the directory to the point where the node can start. Returns `None` after a stop request.
 pub(super) async fn prepare(
     args: &NodeStartArgs,
@@ -92,7 +105,7 @@ pub(super) async fn prepare(
         }
     } else {
         let token = join_token(args)?;
-        let mut draft = dir.draft(args.name.as_deref()).map_err(explain)?;
+        let mut draft = dir.draft(args.name.as_deref(), free_port).map_err(explain)?;
         check_first_start(args, &dir, &draft, token.is_some())?;
         let listener = api::bind(&mut draft).await?;
         let mut credentials = Credentials::provisional(&draft)?;
@@ -223,9 +236,6 @@ async fn enter(
 
     let is_first = args.first.as_deref() == Some(draft.own_member().name.as_str());
     let initial = initial_nodes(args);
-    if initial.is_empty() {
-        return join_or_create(dir, draft, is_first, startup).await;
-    }
 
     let waiting = dir.wait_for_cluster(draft)?;
     let entered = loop {
@@ -239,40 +249,11 @@ async fn enter(
                 Err(why) => cause += &format!("; cannot create a cluster either: {why}"),
             }
         }
-        report_wait(startup, &cause);
+        tracing::info!(error = cause, "waiting to join the cluster");
+        startup.set(format!("joining the cluster: {cause}"));
     };
     waiting.close().await;
     entered
-}
-
-/// Joins through the seeds. With `may_create`, takes their silence to mean that there is no cluster.
-async fn join_or_create(
-    dir: &NodeDirectory,
-    draft: &NodeConfig,
-    mut may_create: bool,
-    startup: &StartupState,
-) -> Result<NodeConfig, SetupError> {
-    loop {
-        let cause = match dir.join(draft, None, SEED_TIMEOUT).await {
-            Err(SetupError::Join(JoinError::NoAnswer(_))) if may_create => {
-                tracing::warn!(
-                    "no seed answers, so this node creates a cluster; pass --initial-nodes to rule \
-                     out a second one while the others are down"
-                );
-                return dir.create(draft);
-            }
-            Err(SetupError::Join(JoinError::NoAnswer(why) | JoinError::NotReady(why))) => why,
-            done => return done,
-        };
-        // A cluster has answered, or this is not the node that creates it.
-        may_create = false;
-        report_wait(startup, &cause);
-    }
-}
-
-fn report_wait(startup: &StartupState, error: &str) {
-    tracing::info!(error, "waiting to join the cluster");
-    startup.set(format!("joining the cluster: {error}"));
 }
 
 /// Brings this machine's contexts for the cluster up to date with a rotation of its secret.

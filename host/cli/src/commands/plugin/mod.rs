@@ -23,7 +23,7 @@ use crate::args::plugin::{
 };
 use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
-use crate::output::{Output, Table, notice, quote, warn};
+use crate::output::{Output, Table, notice, quote};
 use crate::plugin::project::Project;
 use crate::plugin::source;
 use crate::plugin::{PluginRef, build, read};
@@ -71,12 +71,12 @@ pub(crate) fn run(
             output.item(&serde_json::json!({ "passed": true }), |_| Table::fields())
         }
         PluginCommand::Check(args) => {
-            warn_of_unused(&args.file, (!args.config.is_empty(), "--config"), &args.input);
+            check_flags(&args.file, (!args.config.is_empty(), "--config"), &args.input)?;
             check::run(args, launch, output)
         }
         PluginCommand::Bench(args) => {
             let has_endpoints = args.endpoints != ENDPOINTS_DEFAULT;
-            warn_of_unused(&args.file, (has_endpoints, "--endpoints"), &args.input);
+            check_flags(&args.file, (has_endpoints, "--endpoints"), &args.input)?;
             bench(args, output)
         }
         PluginCommand::Run(args) => run::run(args, output),
@@ -138,26 +138,30 @@ async fn run_online(cmd: &PluginCommand, client: &Client, output: Output) -> any
 
 /// Writes the component of a worker beside its source, for example in order to sign it.
 fn build_source(entry: &Path) -> anyhow::Result<PathBuf> {
-    let built = source::Worker::new(entry, None).build()?;
+    let component = source::Worker::new(entry, None).build()?;
     let file = entry.with_extension("wasm");
-    std::fs::write(&file, built.component)
-        .with_context(|| format!("cannot write {}", file.display()))?;
+    std::fs::write(&file, component).with_context(|| format!("cannot write {}", file.display()))?;
     Ok(file)
 }
 
-/// Warns of a flag that is for the other kind of component.
-fn warn_of_unused(file: &Path, (is_given, policy_flag): (bool, &str), input: &str) {
+/// Refuses a flag that is for the other kind of component.
+fn check_flags(
+    file: &Path,
+    (is_given, policy_flag): (bool, &str),
+    input: &str,
+) -> anyhow::Result<()> {
     let world = read(file).ok().and_then(|component| world_of(&component).ok());
-    match world.map(|world| world == quorate_node::World::Agent) {
-        Some(true) if is_given => warn(format!("{policy_flag} has no effect on an agent")),
-        Some(false) if input != INPUT_DEFAULT => warn("--input has no effect on a policy"),
-        Some(_) | None => {}
-    }
+    let (flag, kind) = match world.map(|world| world == quorate_node::World::Agent) {
+        Some(true) if is_given => (policy_flag, "an agent"),
+        Some(false) if input != INPUT_DEFAULT => ("--input", "a policy"),
+        Some(_) | None => return Ok(()),
+    };
+    Err(fatal(Exit::Usage, format!("{flag} does not apply to {kind}"), "remove it"))
 }
 
 fn create(args: &NewArgs, output: Output) -> anyhow::Result<()> {
     let NewArgs { name, world, lang } = args;
-    let project = Project { name: name.to_string(), world: *world, lang: *lang };
+    let project = Project::new(name.to_string(), *world, *lang);
     let files = project.create(Path::new(&project.name))?;
     output.list(&files, &files, |files| {
         let mut table = Table::default();

@@ -63,7 +63,7 @@ impl Session<'_> {
     }
 
     async fn warn_of_traps(&self, slot: &str, known: &[PolicyView]) {
-        // An older node lacks the route, and decisions can be explained without a leader.
+        // Decisions can be explained without a leader, which the logs need.
         let logs =
             tokio::time::timeout(LOGS_TIMEOUT, self.client.policy_logs(slot, FAILURES_SHOWN));
         let Ok(Ok(logs)) = logs.await else { return };
@@ -98,7 +98,7 @@ impl Session<'_> {
         let read = async |client: &Client| {
             let decisions = balancer.routing(client, last).await?;
             let failures = match failure {
-                // An older node has no failure slot, and its other decisions are still worth showing.
+                // The routing decisions are worth showing even if these cannot be read.
                 Some(source) => source.failures(client, last).await.unwrap_or_default(),
                 None => Vec::new(),
             };

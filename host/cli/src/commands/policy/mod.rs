@@ -13,9 +13,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quorate_client::{ClientError, PolicyOptions, PolicySource};
 use quorate_types::plugin::Release;
 use quorate_types::policy_rules::{PolicyRules, RollbackCriteria};
-use quorate_types::policy_slot::{OnError, PolicyKind, PolicySlotName, is_scoped};
+use quorate_types::policy_slot::{AppliedPolicy, OnError, PolicyKind, PolicySlotName, is_scoped};
 use quorate_types::problem::ProblemKind;
-use quorate_types::rollout::{Plan, RolloutEvent, RolloutView, Stage, Step, share_text};
+use quorate_types::rollout::{RolloutEvent, RolloutView, Stage, Step, share_text};
 use quorate_types::service::{Consistency, RolloutAction};
 use quorate_types::view::PolicyView;
 use quorate_types::{ErrorCode, PolicyEpoch, Time};
@@ -28,7 +28,7 @@ use super::{Session, consistency};
 use crate::args::policy::{ApplyArgs, PolicyCommand};
 use crate::exit::{Exit, fatal};
 use crate::output::progress::Progress;
-use crate::output::{notice, quote, warn};
+use crate::output::{notice, quote};
 use crate::plugin::project::{is_component, try_component_of};
 use crate::plugin::{self, PluginRef};
 
@@ -46,6 +46,9 @@ impl Session<'_> {
         match cmd {
             PolicyCommand::Ls { stale } => {
                 let mut all = self.client.policies(consistency(*stale)).await?;
+                if self.global.is_flag("namespace") {
+                    all.policies.retain(|it| scopes::serves(&it.slot, self.global.namespace()));
+                }
                 all.policies.sort_by_cached_key(|policy| PolicySlotName::parse(&policy.slot));
                 let versions = self.versions().await;
                 self.output.list(&all, &all.policies, |policies| listing(policies, &versions))
@@ -153,14 +156,23 @@ impl Session<'_> {
     async fn apply(&self, args: &ApplyArgs) -> anyhow::Result<()> {
         let ApplyArgs { force, allow_slow, .. } = *args;
         let slot = args.slot.name()?;
-        let config = args.config.to_string();
-        let terms = PolicyOptions { force, allow_slow, plan: args.rollout.plan()?, config };
-        let rules = args.rollout.criteria()?.rules;
+        let plan = args.rollout.plan()?;
+        let mut rules = args.rollout.rules()?;
         let source = self.source(args).await?;
+
+        // A new version of the same policy keeps the settings that the command does not name.
+        let newest = self.newest_version(&slot).await?;
+        let mode_before = newest.as_ref().map(|it| it.rules.on_error).unwrap_or_default();
+        let kept = newest.filter(|it| it.name == name_of(args, source.as_ref()));
+        if args.rollout.rollback_if.is_none() {
+            rules.refused_ppm = kept.as_ref().and_then(|it| it.rules.refused_ppm);
+        }
+        let config = args.config.as_deref().map(str::to_owned).or(kept.map(|it| it.config));
+        let terms = PolicyOptions { force, allow_slow, plan, config: config.unwrap_or_default() };
+
         let builtin =
             if let Some(PolicySource::Builtin(name)) = &source { Some(name.clone()) } else { None };
         let before = self.find_slot(&slot).await?.map(|policy| policy.epoch);
-        self.warn_of_unguarded_calls(&slot, &terms.plan, rules).await;
         let progress = Progress::spinner("uploading and compiling the policy");
         let applied = async {
             if let Some(source) = source {
@@ -182,6 +194,12 @@ impl Session<'_> {
         drop(progress);
         self.warn_of_unserved(&slot).await;
 
+        let newest = self.newest_version(&slot).await?;
+        let mode = newest.map(|it| it.rules.on_error).unwrap_or_default();
+        if mode != mode_before {
+            notice_new_mode(mode);
+        }
+
         let staged = policy.rollout.as_ref().is_some_and(|rollout| rollout.epoch != policy.epoch);
         if before == Some(policy.epoch) && !staged {
             let (name, slot) = (&policy.name, &policy.slot);
@@ -192,30 +210,17 @@ impl Session<'_> {
         }
         warn_unready(&policy);
         let epoch = policy.rollout.as_ref().map_or(policy.epoch, |rollout| rollout.epoch);
+        let rules = PolicyRules::new(mode, rules.refused_ppm);
         self.follow_rollout(&slot, epoch, rules).await
     }
 
-    /// Warns if calls would be routed by a version that falls back, beside or after one that must not.
-    async fn warn_of_unguarded_calls(&self, slot: &str, plan: &Plan, rules: PolicyRules) {
-        // An earlier release, or a token without the right, only loses the warning.
-        let Ok(policies) = self.client.slot_policies(slot, Consistency::Stale).await else {
-            return;
-        };
-        let was_rejecting = policies.active.is_some_and(|it| it.rules.on_error == OnError::Reject);
-        let shares_calls =
-            !plan.stages.is_empty() || RollbackCriteria::new(plan.limits, rules).compare();
-
-        match (was_rejecting, rules.on_error == OnError::Reject) {
-            (true, false) => warn(
-                "the active version has `--on-error reject`, and this one does not; after a trap, \
-                 round-robin will choose among all agents",
-            ),
-            (false, true) if shares_calls => warn(
-                "the previous policy routes some calls during this rollout, and all after a \
-                 rollback; apply a first version without --canary, --shadow and --rollback-if",
-            ),
-            (true, true) | (false, _) => {}
+    /// The version that a balancer's or a failure policy's slot has got last.
+    async fn newest_version(&self, slot: &str) -> anyhow::Result<Option<AppliedPolicy>> {
+        if PolicyKind::of_slot(slot).is_none() {
+            return Ok(None);
         }
+        let policies = self.client.slot_policies(slot, Consistency::Linearizable).await?;
+        Ok(policies.candidate.or(policies.active))
     }
 
     /// Explains an unknown built-in name if the cluster stores a plugin with that name.
@@ -396,9 +401,34 @@ fn stage_text(slot: &str, rollout: &RolloutView, rules: PolicyRules) -> String {
     }
 }
 
+fn notice_new_mode(mode: OnError) {
+    notice(if mode == OnError::Reject {
+        "note: this version fails closed: an error fails its request, and once the version is \
+         active, it is not rolled back automatically"
+    } else {
+        "note: unlike the previous version, this one falls back to a native balancer on an error"
+    });
+}
+
 fn warn_unready(policy: &PolicyView) {
     for (node, state) in policy.nodes.iter().filter(|(_, state)| *state != "ready") {
         notice(&format!("note: {node} is not ready for the policy: {state}"));
+    }
+}
+
+/// The name under which a policy is applied. Without a source, the node looks `NAME@VERSION` up.
+fn name_of<'a>(args: &'a ApplyArgs, source: Option<&'a PolicySource>) -> &'a str {
+    match source {
+        Some(
+            PolicySource::Builtin(name)
+            | PolicySource::Component(_, name)
+            | PolicySource::Blob(_, name),
+        ) => name,
+        None => {
+            let release = args.policy.as_deref().unwrap_or_default();
+            let plugin = release.rsplit_once('@').map_or(release, |(name, _version)| name);
+            args.name.as_deref().unwrap_or(plugin)
+        }
     }
 }
 

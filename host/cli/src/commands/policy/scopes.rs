@@ -61,6 +61,12 @@ pub(super) fn suggest_namespace(mut error: anyhow::Error) -> anyhow::Error {
     error
 }
 
+/// Whether a slot may serve work in a namespace.
+pub(super) fn serves(slot: &str, namespace: &str) -> bool {
+    let own = PolicySlotName::parse(slot).and_then(|slot| slot.scope.namespace);
+    own.is_none_or(|own| own == namespace)
+}
+
 /// Whether a scoped slot has no active policy of its own.
 pub(super) fn is_inherited(policy: &PolicyView) -> bool {
     is_scoped(&policy.slot) && policy.digest == Digest::default()

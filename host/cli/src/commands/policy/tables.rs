@@ -109,6 +109,8 @@ pub(super) fn stats_table(
     table
 }
 
+const WITHDRAWN: &str = "withdrawn; its requests fail";
+
 pub(super) fn listing(policies: &[PolicyView], versions: &Versions) -> Table {
     let mut table = rows(policies, versions);
     if policies.iter().any(|policy| is_scoped(&policy.slot)) {
@@ -139,7 +141,10 @@ pub(super) fn rows(policies: &[PolicyView], versions: &Versions) -> Table {
         let mut cells =
             vec![policy.slot.clone(), versions.label(&policy.name, policy.digest), nodes];
         cells.extend(has_scopes.then(|| work_text(policy)));
-        cells.push(rollout.unwrap_or_default());
+        let is_withdrawn =
+            |step: &Step| step.epoch == policy.epoch && step.turn == RolloutEvent::Withdrawn;
+        let withdrawal = policy.history.iter().any(is_withdrawn).then(|| WITHDRAWN.to_owned());
+        cells.push(rollout.or(withdrawal).unwrap_or_default());
         table.row(cells);
     }
 

@@ -4,9 +4,12 @@ use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 use std::path::Path;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::anyhow;
+use futures::future::join_all;
 use quorate_client::{Client, PolicySource};
+use quorate_types::Digest;
 use quorate_types::plugin::RegistryChange;
+use quorate_types::policy_rules::RequestedRules;
 use quorate_types::schedule::ScheduleSpec;
 use quorate_types::service::RolloutAction;
 use serde::Serialize;
@@ -45,12 +48,20 @@ impl Report {
     }
 }
 
+/// The work that earlier changes have done for the later ones.
+#[derive(Default)]
+struct Prepared {
+    /// The namespaces whose deployments run.
+    awaited: BTreeSet<String>,
+    stored: BTreeSet<Digest>,
+}
+
 impl Session<'_> {
     pub(in crate::commands) async fn apply_setup(&self, args: &ApplyArgs) -> anyhow::Result<()> {
         let path = if args.file.is_dir() { args.file.join(FILE_NAME) } else { args.file.clone() };
         let file = SetupFile::read(&path)?;
         if args.file.is_dir() {
-            warn_of_ignored_files(&args.file, args.prune);
+            check_is_only_file(&args.file)?;
         }
 
         let mut live = Live::open(&self.client).await?;
@@ -72,6 +83,7 @@ impl Session<'_> {
                 missing.insert(self.client.get_blob(digest).await?);
             }
         }
+        desired.default_error_modes();
         live.read(&self.client, &desired.namespaces).await?;
         let plan = Plan::new(&desired, &live, args.prune);
         check(&self.client, &desired, &live, &plan).await?;
@@ -85,29 +97,27 @@ impl Session<'_> {
         plan.notes.iter().for_each(|note| notice(&format!("note: {note}")));
 
         if !args.dry_run {
-            self.make_changes(&desired, &live.builtins, &plan.changes, args.no_wait).await?;
+            self.make_changes(&desired, &live.builtins, &plan, args.no_wait).await?;
         }
         self.output.emit(&report, Report::summary)
     }
 
-    /// `--namespace` confines the file. QUORATE_NAMESPACE is only a default for its entries.
+    /// The flag or the variable confines the file.
     fn check_within_namespace(&self, desired: &Desired) -> anyhow::Result<()> {
-        if !self.global.is_flag("namespace") {
-            return Ok(());
-        }
+        let Some(given) = self.global.given_namespace() else { return Ok(()) };
+        let source = self.global.namespace_source();
 
-        let given = self.global.namespace();
         let outside = desired.entries.iter().filter(|(id, _entry)| id.namespace() != Some(given));
         let problems = outside
-            .map(|(id, entry)| (entry.line, anyhow!("{id} reaches beyond --namespace `{given}`")));
+            .map(|(id, entry)| (entry.line, anyhow!("{id} reaches beyond {source} `{given}`")));
         desired.refuse(problems.collect())?;
         if desired.prune_shared_policies {
-            let message = format!("`prune_shared_policies` reaches beyond --namespace `{given}`");
+            let message = format!("`prune_shared_policies` reaches beyond {source} `{given}`");
             return Err(fatal(Exit::Usage, message, "remove one of them"));
         }
 
         let Some(other) = desired.namespaces.iter().find(|it| *it != given) else { return Ok(()) };
-        let message = format!("`namespaces` lists `{other}`, but --namespace is `{given}`");
+        let message = format!("`namespaces` lists `{other}`, but {source} is `{given}`");
         Err(fatal(Exit::Usage, message, "remove one of them"))
     }
 
@@ -115,47 +125,63 @@ impl Session<'_> {
         &self,
         desired: &Desired,
         builtins: &Builtins,
-        changes: &[Change],
+        plan: &Plan,
         no_wait: bool,
     ) -> anyhow::Result<()> {
-        let mut awaited = BTreeSet::new();
-        let mut stored = BTreeSet::new();
+        let mut prepared = Prepared::default();
+        let mut done = 0;
+        let failure = |change: &Change, error: anyhow::Error, done: usize| {
+            let total = plan.changes.len();
+            let progress =
+                format!("{done} of {total} changes were made; another apply makes the rest");
+            with_details(error.context(format!("cannot change {}", change.id)), [progress])
+        };
 
-        for (done, change) in changes.iter().enumerate() {
-            let step = async {
-                if let Id::Deployment(old) = &change.id
-                    && change.after.is_none()
-                    && !no_wait
-                    && awaited.insert(&old.namespace)
-                {
-                    // An earlier apply may have created the successor, which is now unchanged.
-                    self.await_deployments(desired, &old.namespace).await?;
-                }
-                stored.extend(change.before.iter().flat_map(Definition::blobs));
-                for digest in change.after.iter().flat_map(Definition::blobs) {
-                    if stored.insert(digest) {
-                        upload(&self.client, desired.blobs[&digest].clone()).await?;
-                    }
-                }
-                make_change(&self.client, desired, builtins, change).await
-            };
-            step.await.with_context(|| format!("cannot change {}", change.id)).map_err(
-                |error| {
-                    let total = changes.len();
-                    with_details(
-                        error,
-                        [format!(
-                            "{done} of {total} changes were made; another apply makes the rest"
-                        )],
-                    )
-                },
-            )?;
+        for batch in plan.batches(&desired.blobs) {
+            for change in batch {
+                let ready = self.prepare(desired, change, no_wait, &mut prepared).await;
+                ready.map_err(|error| failure(change, error, done))?;
+            }
+
+            // Every request is awaited even if one fails, so that the count is exact.
+            let make = |change| make_change(&self.client, desired, builtins, change);
+            let results = join_all(batch.iter().map(make)).await;
+            done += results.iter().filter(|result| result.is_ok()).count();
+            for (change, result) in batch.iter().zip(results) {
+                result.map_err(|error| failure(change, error, done))?;
+            }
         }
 
         // An unchanged deployment counts too, or repeating a failed apply would succeed.
         if !no_wait {
             for namespace in &desired.namespaces {
                 self.await_deployments(desired, namespace).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Uploads a change's blobs, and lets a removed deployment serve until its successor runs.
+    async fn prepare(
+        &self,
+        desired: &Desired,
+        change: &Change,
+        no_wait: bool,
+        Prepared { awaited, stored }: &mut Prepared,
+    ) -> anyhow::Result<()> {
+        if let Id::Deployment(old) = &change.id
+            && change.after.is_none()
+            && !no_wait
+            && awaited.insert(old.namespace.clone())
+        {
+            // An earlier apply may have created the successor, which is now unchanged.
+            self.await_deployments(desired, &old.namespace).await?;
+        }
+
+        stored.extend(change.before.iter().flat_map(Definition::blobs));
+        for digest in change.after.iter().flat_map(Definition::blobs) {
+            if stored.insert(digest) {
+                upload(&self.client, desired.blobs[&digest].clone()).await?;
             }
         }
         Ok(())
@@ -172,25 +198,23 @@ impl Session<'_> {
     }
 }
 
-/// Names the other TOML files in a folder, which a user of `kubectl apply` expects to be read.
-fn warn_of_ignored_files(dir: &Path, prune: bool) {
-    let Ok(entries) = dir.read_dir() else { return };
+/// Refuses a folder with other TOML files, which a user of `kubectl apply` expects to be read.
+fn check_is_only_file(dir: &Path) -> anyhow::Result<()> {
+    let Ok(entries) = dir.read_dir() else { return Ok(()) };
     let mut ignored: Vec<String> = entries
         .flatten()
         .map(|entry| entry.file_name().to_string_lossy().into_owned())
         .filter(|name| name != FILE_NAME && name.to_lowercase().ends_with(".toml"))
         .collect();
     if ignored.is_empty() {
-        return;
+        return Ok(());
     }
 
     ignored.sort_unstable();
-    let effect = if prune { ", so --prune treats their entries as unlisted" } else { "" };
-    warn(format!(
-        "only {FILE_NAME} is read from {}; these files are ignored{effect}: {}",
-        dir.display(),
-        ignored.join(", ")
-    ));
+    let others = ignored.join(", ");
+    let message = format!("only {FILE_NAME} is read from {}, and not {others}", dir.display());
+    let next = format!("move their entries into it, or pass -f {}", dir.join(FILE_NAME).display());
+    Err(fatal(Exit::Usage, message, next))
 }
 
 async fn make_change(
@@ -222,7 +246,7 @@ async fn make_change(
                 return Ok(());
             }
 
-            // A node of an earlier release does not list its builds, but it can look up a name.
+            // During an upgrade, the node that applies a built-in policy may have another build.
             let is_current = builtins.current(policy.digest) == policy.digest;
             let source = if is_current && builtins.name(policy.digest) == Some(&policy.name) {
                 PolicySource::Builtin(policy.name.clone())
@@ -230,7 +254,8 @@ async fn make_change(
                 PolicySource::Blob(policy.digest, policy.name.clone())
             };
             let options = desired.entries[&change.id].options.clone();
-            client.apply_policy_with(&slot.to_string(), source, options, policy.rules).await?;
+            let rules = RequestedRules::new(Some(policy.rules.on_error), policy.rules.refused_ppm);
+            client.apply_policy_with(&slot.to_string(), source, options, rules).await?;
         }
         Definition::Quota(id, quota) => client.set_quota(id, quota).await?,
         Definition::Schedule(new) => {

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use quorate_client::Client;
 use quorate_node::builtin;
 use quorate_node::preflight::declared_name;
-use quorate_types::problem::ProblemKind;
 use quorate_types::{Digest, Payload};
 
 use crate::output::warn;
@@ -31,11 +30,7 @@ impl Builtins {
             builtins.insert(own.name.to_owned(), Bytes::from_static(own.bytes));
         }
 
-        let of_node = match client.builtin_plugins().await {
-            // An earlier release lacks the route.
-            Err(error) if error.kind() == Some(ProblemKind::NotFound) => return Ok(builtins),
-            read => read?,
-        };
+        let of_node = client.builtin_plugins().await?;
         for (name, component) in of_node.components {
             if let Payload::Inline(component) = component {
                 builtins.insert(name, component);

@@ -13,7 +13,7 @@ use quorate_types::Digest;
 use quorate_types::deployment::{DeploymentName, DeploymentSpec};
 use quorate_types::plugin::{Publisher, Trust};
 use quorate_types::queue::ScopedName;
-use quorate_types::schedule::{Overlap, ScheduleDefinition, ScheduleSpec};
+use quorate_types::schedule::ScheduleSpec;
 use quorate_types::service::Consistency::Linearizable;
 
 use super::file::{Desired, Entry};
@@ -151,8 +151,8 @@ impl<'a> Checker<'a> {
                 try_policy(slot.kind, component, &policy.config, entry.options.allow_slow)
                     .map_err(anyhow::Error::msg)
             }
-            // A quota was checked when it was read.
-            Definition::Quota(..) => Ok(()),
+            // The rest of a quota was checked when it was read.
+            Definition::Quota(_id, quota) => Ok(quota.check_divisible(self.live.shards)?),
             Definition::Schedule(spec) => schedule(spec),
         }
     }
@@ -209,17 +209,9 @@ impl<'a> Checker<'a> {
 }
 
 fn schedule(spec: &ScheduleSpec) -> anyhow::Result<()> {
-    let stored = ScheduleDefinition {
-        name: spec.name.clone(),
-        cron: spec.cron.clone(),
-        time_zone: spec.time_zone.clone(),
-        paused: spec.paused,
-        task: spec.clone().with_overlap(Overlap::Allow).task.into(),
-        counts_lost: spec.counts_lost,
-        overlap: spec.overlap(),
-    };
-    check_schedule(&stored)?;
-    check_calendar(&stored, now())?;
+    check_schedule(spec)?;
+    check_calendar(spec, now())?;
+    spec.check_meaning().map_err(anyhow::Error::msg)?;
 
     warn_of_capabilities(&spec.task.capabilities);
     for warning in spec.warnings() {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_client::Client;
-use quorate_types::deployment::{DeploymentName, DeploymentState, Replicas};
+use quorate_types::deployment::{DeploymentName, DeploymentState};
 use quorate_types::feature_level::FEATURE_LEVEL_SUPPORTED;
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::plugin::PluginRegistry;
@@ -14,6 +14,7 @@ use quorate_types::{ErrorCode, Payload, PolicyEpoch, TraceId};
 
 use super::builtins::Builtins;
 use super::{Definition, Definitions};
+use crate::commands::agent::redeploy::is_undeployed;
 use crate::exit::{Exit, fatal};
 
 #[derive(Default)]
@@ -21,6 +22,7 @@ pub(super) struct Live {
     /// `None` if the token is limited to namespaces.
     pub(super) registry: Option<PluginRegistry>,
     pub(super) builtins: Builtins,
+    pub(super) shards: u64,
     pub(super) definitions: Definitions,
     /// The policies in a shadow or canary stage.
     pub(super) candidates: BTreeMap<PolicySlotName, Candidate>,
@@ -41,7 +43,8 @@ impl Live {
     pub(super) async fn open(client: &Client) -> anyhow::Result<Self> {
         // A cluster that is too old refuses this read, and says how to upgrade.
         client.namespaces(None, 1, Linearizable).await?;
-        if client.cluster().await?.iter().any(|node| node.feature_level > FEATURE_LEVEL_SUPPORTED) {
+        let nodes = client.cluster().await?;
+        if nodes.iter().any(|node| node.feature_level > FEATURE_LEVEL_SUPPORTED) {
             let message = "the cluster is newer than this binary, which could drop some settings";
             return Err(fatal(Exit::Conflict, message, "use the binary of the cluster's release"));
         }
@@ -51,7 +54,11 @@ impl Live {
             read => Some(read?),
         };
         let builtins = Builtins::read(client).await?;
-        Ok(Self { registry, builtins, ..Self::default() })
+
+        // Shards are numbered from 1, but a single one shares group 0 with the system.
+        let groups = nodes.iter().flat_map(|node| &node.groups);
+        let shards = groups.map(|view| u64::from(view.group.0)).fold(1, u64::max);
+        Ok(Self { registry, builtins, shards, ..Self::default() })
     }
 
     /// Reads these namespaces, and everything that concerns all namespaces.
@@ -95,15 +102,13 @@ impl Live {
     async fn read_namespace(&mut self, client: &Client, namespace: &str) -> anyhow::Result<()> {
         for view in client.deployments(Some(namespace), Linearizable).await?.deployments {
             let id = DeploymentName::new(namespace, &view.name);
+            let is_removed = is_undeployed(&view);
             self.plugins.insert(id.clone(), view.plugin);
             if view.state == DeploymentState::Waiting {
                 self.waiting.insert(id.clone(), view.reason.unwrap_or_default());
             }
 
-            let is_undeployed = view.state == DeploymentState::Stopping
-                && view.desired == 0
-                && view.spec.replicas != Replicas::Count(0);
-            if !is_undeployed {
+            if !is_removed {
                 self.insert(Definition::Deployment(id, view.digest, Box::new(view.spec)));
             }
         }

@@ -12,6 +12,10 @@ use super::file::{Artifact, Desired, Entry, keys_of};
 use super::live::Live;
 use super::{Blobs, Definition, Id};
 
+/// The changes that are sent at once, each on a connection of its own. The cluster then commits them
+/// together.
+const BATCH_MAX: usize = 64;
+
 pub(super) struct Change {
     pub(super) id: Id,
     pub(super) before: Option<Definition>,
@@ -59,6 +63,15 @@ impl Plan {
         plan
     }
 
+    /// The changes in order, in groups that may be made at the same time.
+    pub(super) fn batches<'a>(&'a self, blobs: &'a Blobs) -> impl Iterator<Item = &'a [Change]> {
+        let is_independent = |change: &Change| matches!(change.id, Id::Quota(_) | Id::Schedule(_));
+        let can_overlap = move |one: &Change, next: &Change| {
+            is_independent(one) && is_independent(next) && one.phase(blobs) == next.phase(blobs)
+        };
+        self.changes.chunk_by(can_overlap).flat_map(|group| group.chunks(BATCH_MAX))
+    }
+
     fn compare(&mut self, id: &Id, entry: &Entry, live: &Live) {
         let builtins = &live.builtins;
         let before = live.definitions.get(id);
@@ -83,6 +96,14 @@ impl Plan {
                 });
                 return;
             }
+        }
+
+        // An operator or an autoscaler owns the count that the file omits.
+        if let (Some(Definition::Deployment(.., old)), Definition::Deployment(.., new)) =
+            (before, &mut after)
+            && entry.keeps_replicas
+        {
+            new.replicas = old.replicas;
         }
 
         match (before, &mut after) {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_balancer_sim::comparison::Opened;
 use quorate_balancer_sim::failure::FailureScenario;
 use quorate_balancer_sim::stats::{latency, share};
 use quorate_balancer_sim::{
@@ -24,6 +25,9 @@ const THREADS: usize = 2;
 
 /// Long enough for the largest components on a busy machine.
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The built-in balancers that decide by prompts or zones, which the synthetic requests lack.
+const LEFT_OUT: [&str; 2] = ["prefix-cache", "zone"];
 
 /// The component under test.
 pub(super) struct Candidate {
@@ -47,12 +51,29 @@ impl Candidate {
 
     fn into_balancer(self) -> anyhow::Result<ComparedPolicy> {
         let Self { name, bytes, config } = self;
-        let component = admit(&bytes, &name, "balancing", |host| host.admit(&bytes))?;
-        Ok(ComparedPolicy::candidate(name, move |seed| match component.open(&config, seed) {
-            Ok(policy) => Ok(Box::new(policy)),
-            Err(error) => Err(error_chain(&error)),
-        }))
+        let open = opener(&bytes, &name, config)?;
+        Ok(ComparedPolicy::candidate(name, open))
     }
+}
+
+/// Compiles a balancer, and returns a function that opens an instance for a seed.
+fn opener(
+    bytes: &[u8],
+    name: &str,
+    config: Vec<u8>,
+) -> anyhow::Result<impl Fn(u64) -> Opened + use<>> {
+    let component = admit(bytes, name, "balancing", |host| host.admit(bytes))?;
+    Ok(move |seed| -> Opened {
+        let policy = component.open(&config, seed).map_err(|error| error_chain(&error))?;
+        Ok(Box::new(policy))
+    })
+}
+
+fn built_in_balancers() -> anyhow::Result<Vec<ComparedPolicy>> {
+    let compared = quorate_node::builtin_balancers().filter(|(name, _)| !LEFT_OUT.contains(name));
+    let compile =
+        |(name, bytes)| Ok(ComparedPolicy::built_in(name, opener(bytes, name, Vec::new())?));
+    compared.map(compile).collect()
 }
 
 pub(crate) fn run(args: &SimPolicyArgs, output: Output) -> anyhow::Result<()> {
@@ -77,10 +98,9 @@ pub(crate) fn run(args: &SimPolicyArgs, output: Output) -> anyhow::Result<()> {
         return super::failure::run(args, candidate, output);
     }
     let scenarios = balancer_scenarios(args)?;
-    let mut policies: Vec<ComparedPolicy> = ComparedPolicy::built_in().collect();
-    if let Some(candidate) = candidate {
-        policies.insert(0, candidate.into_balancer()?);
-    }
+    let mut policies = Vec::from_iter(candidate.map(Candidate::into_balancer).transpose()?);
+    policies.extend(built_in_balancers()?);
+
     let mut compared = Vec::new();
     for scenario in scenarios {
         let setup = Setup { scenario, endpoints: args.endpoints, load_ppm: args.load.0 };
@@ -116,11 +136,6 @@ pub(super) fn unknown_scenario(wanted: &str, slot: &str) -> anyhow::Error {
 
 /// Resolves a built-in balancer's name, a component file or a plugin directory.
 pub(crate) fn balancer(policy: &str, config: &str) -> anyhow::Result<ComparedPolicy> {
-    // A native build makes the same choices, and needs no compilation.
-    let native = ComparedPolicy::built_in().find(|native| native.name() == policy);
-    if let Some(native) = native.filter(|_native| config.is_empty()) {
-        return Ok(native);
-    }
     if let Some(built_in) = builtin::find(policy) {
         return entrant(built_in.bytes, policy.to_owned(), config);
     }
@@ -157,6 +172,8 @@ pub(super) fn admit<C, E: ToString>(
     let mut limits = PolicyLimits { net: None, ..PolicyLimits::of(class) };
     // A slow compilation delays only the user here, not a cluster.
     limits.shape.compile_time_max = COMPILE_TIMEOUT;
+    // Each policy has its own host, and a pool would reserve address space for hundreds of instances.
+    limits.shape.pooled = false;
     let host = PolicyHost::new(limits, None).map_err(|error| invalid(error.to_string()))?;
     admit(host).map_err(|error| invalid(error.to_string()))
 }

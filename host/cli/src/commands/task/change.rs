@@ -1,30 +1,25 @@
-//! `quorate task cancel`, `task retry` and `task rm`, by id or by filter.
-
-use std::time::Duration;
+//! `quorate task retry` and `task rm`, by id or by filter.
 
 use quorate_types::queue::TaskQuery;
-use quorate_types::service::{Consistency, TaskFilter};
+use quorate_types::service::TaskFilter;
 use quorate_types::{TaskId, TaskState};
 use serde_json::json;
 
-use super::duration_text;
 use crate::args::strings::to_strings;
 use crate::args::task::TaskSelection;
-use crate::commands::{Session, prior_state};
+use crate::commands::Session;
 use crate::exit::{Exit, fatal};
-use crate::output::{notice, warn};
+use crate::output::notice;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change<'a> {
-    Cancel { grace: Duration },
     Retry { from: Option<&'a str>, paused: bool },
-    Remove { tree: bool },
+    Remove { reports_unfinished: bool, keeps_children: bool },
 }
 
 impl Change<'_> {
     const fn done(self) -> &'static str {
         match self {
-            Self::Cancel { .. } => "cancelled",
             Self::Retry { .. } => "retried",
             Self::Remove { .. } => "removed",
         }
@@ -38,24 +33,17 @@ impl Session<'_> {
         selection: &TaskSelection,
     ) -> anyhow::Result<()> {
         if selection.ids.is_empty() {
-            self.change_matching(change, selection).await?;
-        } else {
-            self.change_each(change, &selection.ids).await?;
+            return self.change_matching(change, selection).await;
         }
-        if let Change::Cancel { grace } = change
-            && !grace.is_zero()
-        {
-            let grace = duration_text(grace);
-            notice(&format!("note: a handler that has started has {grace} to compensate"));
+
+        let mut refused = Refusals::of(&selection.ids);
+        for &id in &selection.ids {
+            refused.tolerate(self.change_one(change, id).await)?;
         }
-        Ok(())
+        refused.check(change.done(), &self.namespace_flag())
     }
 
-    async fn change_matching(
-        &self,
-        change: Change<'_>,
-        selection: &TaskSelection,
-    ) -> anyhow::Result<()> {
+    pub(super) fn query_of(&self, selection: &TaskSelection) -> TaskQuery {
         let filter = TaskFilter {
             namespace: self.global.namespace().to_owned(),
             state: selection.state.map(TaskState::from),
@@ -64,60 +52,82 @@ impl Session<'_> {
         };
         let labels = selection.labels.clone();
         let capabilities = to_strings(&selection.capabilities);
-        let query = TaskQuery { labels, capabilities, ..filter.into() };
+        TaskQuery { labels, capabilities, ..filter.into() }
+    }
+
+    async fn change_matching(
+        &self,
+        change: Change<'_>,
+        selection: &TaskSelection,
+    ) -> anyhow::Result<()> {
+        let query = self.query_of(selection);
         let counts = match change {
-            Change::Cancel { grace } => self.client.cancel_matching(&query, grace).await?,
             Change::Retry { paused: true, .. } => self.client.retry_paused(&query).await?,
             Change::Retry { .. } => self.client.retry_matching(&query).await?,
-            Change::Remove { tree } => return self.remove_matching_tasks(&query, tree).await,
+            Change::Remove { reports_unfinished, .. } => {
+                return self.remove_matching_tasks(&query, reports_unfinished).await;
+            }
         };
         let tasks = if counts.count == 1 { "task" } else { "tasks" };
         self.output
             .emit(&counts, |counts| format!("{} {tasks} {}", counts.count, change.done()))?;
         if counts.skipped > 0 {
-            let message = format!("{} more cannot be retried after their deadline", counts.skipped);
-            notice(&format!("note: {message}; submit them again"));
+            let reason = if matches!(change, Change::Retry { paused: true, .. }) {
+                "are past their deadline, or have paused after a step's effect; `quorate task why \
+                 ID` tells which, and `quorate task retry ID` may repeat that step"
+            } else {
+                "cannot be retried after their deadline, or after a later turn of their session; \
+                 submit them again if their steps may run a second time"
+            };
+            notice(&format!("note: {} more {reason}", counts.skipped));
         }
         Ok(())
-    }
-
-    /// Changes the tasks in order. A task that is missing or in the wrong state does not stop the
-    /// others, and the first such error sets the exit code.
-    async fn change_each(&self, change: Change<'_>, ids: &[TaskId]) -> anyhow::Result<()> {
-        let mut exits = Vec::new();
-        for &id in ids {
-            let Err(error) = self.change_one(change, id).await else { continue };
-            let (exit, _next) = crate::exit::classify(&error);
-            if ids.len() == 1 || !matches!(exit, Exit::NotFound | Exit::Conflict) {
-                return Err(error);
-            }
-            notice(&format!("error: {error:#}"));
-            exits.push(exit);
-        }
-        let Some(exit) = exits.first() else { return Ok(()) };
-        let message = format!("{} of {} tasks were not {}", exits.len(), ids.len(), change.done());
-        Err(fatal(*exit, message, format!("quorate task ls{}", self.namespace_flag())))
     }
 
     async fn change_one(&self, change: Change<'_>, id: TaskId) -> anyhow::Result<()> {
         self.check_task_namespace(id, false).await?;
         match change {
-            Change::Cancel { grace } => self.cancel(id, grace).await?,
             Change::Retry { from: None, .. } => self.client.retry_task(id).await?,
             Change::Retry { from: Some(step), .. } => self.client.retry_task_from(id, step).await?,
-            Change::Remove { tree: false } => self.remove_single_task(id).await?,
-            Change::Remove { tree: true } => return self.remove_task_tree(id).await,
+            Change::Remove { keeps_children: true, .. } => self.client.remove_task_only(id).await?,
+            Change::Remove { .. } => return self.remove_task_tree(id).await,
         }
         let done = change.done();
         self.output.emit(&json!({ "id": id, done: true }), |_| format!("{id} {done}"))
     }
+}
 
-    async fn cancel(&self, id: TaskId, grace: Duration) -> anyhow::Result<()> {
-        let before = prior_state(self.client.task(id, Consistency::Linearizable).await)?;
-        self.client.cancel_within(id, grace).await?;
-        if before.is_ok_and(|before| before.task.state == TaskState::Cancelled) {
-            warn(format!("{id} was already cancelled"));
+/// The errors of a command on several ids. A task that is missing or in the wrong state does not
+/// stop the others, and the first such error sets the exit code.
+pub(super) struct Refusals {
+    tasks: usize,
+    exits: Vec<Exit>,
+}
+
+impl Refusals {
+    pub(super) const fn of(ids: &[TaskId]) -> Self {
+        Self { tasks: ids.len(), exits: Vec::new() }
+    }
+
+    /// Prints an error that concerns only its own task, and returns any other.
+    pub(super) fn tolerate<T>(&mut self, result: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
+        let error = match result {
+            Ok(value) => return Ok(Some(value)),
+            Err(error) => error,
+        };
+
+        let (exit, _next) = crate::exit::classify(&error);
+        if self.tasks == 1 || !matches!(exit, Exit::NotFound | Exit::Conflict) {
+            return Err(error);
         }
-        Ok(())
+        notice(&format!("error: {error:#}"));
+        self.exits.push(exit);
+        Ok(None)
+    }
+
+    pub(super) fn check(&self, done: &str, namespace_flag: &str) -> anyhow::Result<()> {
+        let Some(exit) = self.exits.first() else { return Ok(()) };
+        let message = format!("{} of {} tasks were not {done}", self.exits.len(), self.tasks);
+        Err(fatal(*exit, message, format!("quorate task ls{namespace_flag}")))
     }
 }

@@ -22,6 +22,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 impl Session<'_> {
     /// Prints each state change, and fails unless the task completes.
     pub(super) async fn watch(&self, id: TaskId) -> anyhow::Result<()> {
+        self.showing_failures(id, self.print_states(id)).await
+    }
+
+    async fn print_states(&self, id: TaskId) -> anyhow::Result<()> {
         let mut states = self.client.watch(id).await?;
         let mut last: Option<TaskView> = None;
         let mut shown: Option<Progress> = None;
@@ -63,9 +67,10 @@ impl Session<'_> {
         }
     }
 
-    /// Prints the output of each attempt, and fails unless the task completes.
-    pub(super) async fn follow_output(&self, id: TaskId) -> anyhow::Result<()> {
-        let mut events = self.client.follow(id).await?;
+    /// Prints the output, and fails unless the task completes. Only with `restarts` does it go on
+    /// when another attempt starts the output over.
+    pub(super) async fn follow_output(&self, id: TaskId, restarts: bool) -> anyhow::Result<()> {
+        let mut events = self.client.follow(id).await?.with_restarts();
         let (mut has_output, mut is_line_open) = (false, false);
         while let Some(event) = events.next().await.transpose()? {
             let starts_over = has_output && matches!(event, OutputEvent::Chunk { offset: 0, .. });
@@ -74,6 +79,9 @@ impl Session<'_> {
                 raw(b"\n")?;
             }
             if let OutputEvent::Chunk { attempt, offset, data } = event {
+                if starts_over && !restarts {
+                    return Err(restart_error(id, attempt));
+                }
                 if starts_over {
                     notice(&format!("note: the output starts over in attempt {attempt}"));
                 }
@@ -94,6 +102,15 @@ impl Session<'_> {
         }
         anyhow::bail!("the output of {id} ended without a state")
     }
+}
+
+fn restart_error(id: TaskId, attempt: u32) -> anyhow::Error {
+    let message =
+        format!("the output of {id} starts over in attempt {attempt}; discard what was printed");
+    let next = format!(
+        "read it again with `quorate task output {id}`; with --restarts, it prints every attempt"
+    );
+    fatal(Exit::Conflict, message, next)
 }
 
 fn check_completed(task: &TaskView) -> anyhow::Result<()> {

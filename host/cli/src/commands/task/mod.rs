@@ -1,7 +1,9 @@
 //! `quorate task`: submits, lists, inspects, watches, signals, cancels, retries and removes tasks.
 
+mod cancel;
 mod change;
 mod events;
+mod failures;
 mod follow;
 mod remove;
 mod run;
@@ -40,7 +42,7 @@ impl Session<'_> {
                 }
 
                 let mut session = None;
-                if response.task.task.spec.labels.contains_key(LABEL_SESSION) {
+                if response.task.task.spec.session.is_some() {
                     session = self.client.session_of(*id, consistency(*stale)).await?;
                 }
                 self.output.item(&response, |response| fields(response, session.as_ref()))
@@ -61,26 +63,25 @@ impl Session<'_> {
                 self.check_task_namespace(*id, false).await?;
                 self.watch(*id).await
             }
-            TaskCommand::Output { id } => {
+            TaskCommand::Output { id, restarts } => {
                 self.check_task_namespace(*id, false).await?;
-                self.follow_output(*id).await
+                self.showing_failures(*id, self.follow_output(*id, *restarts)).await
             }
             TaskCommand::Events { id, range } => {
                 self.check_task_namespace(*id, false).await?;
                 let events = self.client.task_events(*id, range.after, !range.no_follow).await?;
-                self.print_events(events).await
+                self.showing_failures(*id, self.print_events(events)).await
             }
             TaskCommand::Retry { selection, from, paused } => {
                 let change = Change::Retry { from: from.as_deref(), paused: *paused };
                 self.change_tasks(change, selection).await
             }
-            TaskCommand::Rm { selection, tree } => {
-                self.change_tasks(Change::Remove { tree: *tree }, selection).await
+            TaskCommand::Rm { selection, tree, keep_children } => {
+                let change =
+                    Change::Remove { reports_unfinished: *tree, keeps_children: *keep_children };
+                self.change_tasks(change, selection).await
             }
-            TaskCommand::Cancel { selection, grace } => {
-                let grace = grace.unwrap_or_default();
-                self.change_tasks(Change::Cancel { grace }, selection).await
-            }
+            TaskCommand::Cancel { selection, grace } => self.cancel(selection, *grace).await,
             TaskCommand::Signal { id, name, input, file } => {
                 self.signal(*id, name, input.as_deref(), file.as_deref()).await
             }
@@ -90,7 +91,7 @@ impl Session<'_> {
     }
 
     async fn check_task_namespace(&self, id: TaskId, stale: bool) -> anyhow::Result<()> {
-        if !self.global.is_flag("namespace") {
+        if self.global.given_namespace().is_none() {
             return Ok(());
         }
         let task = self.client.task(id, consistency(stale)).await?.task;
@@ -195,7 +196,7 @@ fn fields(response: &WithWorkflow<TaskResponse>, session: Option<&SessionId>) ->
         table.field("policy epoch", lease.policy_epoch);
     }
     let is_own = |name: &str| session.is_none() || name != LABEL_SESSION;
-    for (name, value) in task.spec.labels.iter().filter(|(name, _value)| is_own(name)) {
+    for (name, value) in task.spec.visible_labels().iter().filter(|(name, _value)| is_own(name)) {
         table.field(&format!("label {name}"), value);
     }
     if let Some(result) = &task.result {

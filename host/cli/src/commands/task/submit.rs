@@ -11,13 +11,13 @@ use quorate_types::http::{GraphInput, GraphTaskInput, TaskInput};
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::routing::{LABEL_COST, LABEL_ROUTING_KEY};
 use quorate_types::session::SessionSettings;
-use quorate_types::task::LABEL_FAIRNESS_KEY;
+use quorate_types::task::{LABEL_FAIRNESS_KEY, chosen_retention_ms};
 use quorate_types::view::Submitted;
 use quorate_types::{Payload, Retry, TaskSpec, Timeouts};
 
 use crate::args::session::{SendArgs, SessionName};
 use crate::args::strings::{label_map, to_strings};
-use crate::args::task::{OneOffArgs, SubmitArgs, TaskArgs};
+use crate::args::task::{OneOffArgs, SubmitArgs, TaskArgs, check_deadline};
 use crate::args::value::millis;
 use crate::commands::{Session, content, now, time_text, upload, warn_of_capabilities};
 use crate::exit::{Exit, fatal};
@@ -56,7 +56,7 @@ impl Session<'_> {
 
         let task = self.describe_task(&args.task).await?;
         let DescribedTask { spec, counts_lost, delay } = task.with_flags(&args.once);
-        warn_if_late(&spec, delay, spec.timeouts.queue_ms);
+        check_can_start(&spec, delay, spec.timeouts.queue_ms)?;
 
         let has_key = spec.idempotency_key.is_some();
         let submitted = self.client.submit_after(spec, counts_lost, delay).await?;
@@ -70,7 +70,7 @@ impl Session<'_> {
         };
         let DescribedTask { spec, counts_lost, delay } = task.with_flags(&args.once);
         // A turn's queue timeout starts only when the turn becomes current.
-        warn_if_late(&spec, delay, None);
+        check_can_start(&spec, delay, None)?;
 
         let session = self
             .client
@@ -153,17 +153,13 @@ impl Session<'_> {
         }
     }
 
-    /// The namespace of the flag or the variable, unless the task in the file overrides it.
+    /// The namespace of the flag or the variable, which the task in the file must not contradict.
     fn namespace_for(&self, path: &Path, written: &TaskInput) -> anyhow::Result<Option<&str>> {
-        let mut namespace = self.global.given_namespace();
+        let namespace = self.global.given_namespace();
         if let Some((given, own)) = namespace.zip(written.namespace()).filter(|(a, b)| a != b) {
-            let file = format!("{} names namespace `{own}`", path.display());
-            if self.global.is_flag("namespace") {
-                let message = format!("{file}, but --namespace is `{given}`");
-                return Err(fatal(Exit::Usage, message, "remove one of them"));
-            }
-            warn(format!("{file}, which overrides QUORATE_NAMESPACE=`{given}`"));
-            namespace = None;
+            let (file, source) = (path.display(), self.global.namespace_source());
+            let message = format!("{file} names namespace `{own}`, but {source} is `{given}`");
+            return Err(fatal(Exit::Usage, message, "remove one of them"));
         }
         Ok(namespace)
     }
@@ -181,11 +177,13 @@ impl Session<'_> {
 
         let mut task = written
             .into_turn(&session.capability, &session.name)
-            .and_then(|turn| turn.into_definition(namespace))
+            .and_then(|turn| turn.into_spec(namespace))
             .map_err(|error| invalid(error.to_string()))?;
+        task.deadline.map(check_deadline).transpose().map_err(invalid)?;
+
         let settings = task.session.take().unwrap_or_default().settings;
         warn_of_capabilities(&task.capabilities);
-        Ok((DescribedTask { spec: task.into(), counts_lost, delay }, settings))
+        Ok((DescribedTask { spec: task, counts_lost, delay }, settings))
     }
 
     fn written_task(&self, path: &Path, written: TaskInput) -> anyhow::Result<DescribedTask> {
@@ -194,12 +192,18 @@ impl Session<'_> {
         let delay_ms = written.delay_ms();
 
         let spec = written.into_spec(namespace).map_err(|error| invalid(error.to_string()))?;
+        if spec.session.is_some() {
+            let reason = "the field `session` is not accepted here; use `quorate session send`";
+            return Err(invalid(reason.to_owned()));
+        }
+        spec.deadline.map(check_deadline).transpose().map_err(invalid)?;
+
         warn_of_capabilities(&spec.capabilities);
         Ok(DescribedTask { spec, counts_lost, delay: Duration::from_millis(delay_ms) })
     }
 
     async fn spec_from_flags(&self, args: &TaskArgs) -> anyhow::Result<TaskSpec> {
-        let mut labels = label_map(&args.labels);
+        let mut labels = label_map(&args.labels)?;
         let fairness_key = args.fairness_key.as_ref().map(String::from);
         labels.extend(fairness_key.map(|key| (LABEL_FAIRNESS_KEY.to_owned(), key)));
         let routing_key = args.routing_key.as_ref().map(String::from);
@@ -223,7 +227,10 @@ impl Session<'_> {
             },
             retry,
             labels,
-            retention_ms: args.retention.map_or(default.retention_ms, millis),
+            retention_ms: args
+                .retention
+                .map(millis)
+                .map_or(default.retention_ms, chosen_retention_ms),
             deterministic: args.deterministic,
             liars_max: args.byzantine,
             ..default
@@ -258,7 +265,7 @@ fn retry(args: &TaskArgs) -> anyhow::Result<Retry> {
     Ok(Retry { attempts_max, backoff_ms, backoff_max_ms, ..default })
 }
 
-fn warn_if_late(spec: &TaskSpec, delay: Duration, queue_ms: Option<u64>) {
+fn check_can_start(spec: &TaskSpec, delay: Duration, queue_ms: Option<u64>) -> anyhow::Result<()> {
     let now = now();
     let start = spec.not_before.unwrap_or(now + delay);
     let queue_end = queue_ms.map(|ms| now + Duration::from_millis(ms));
@@ -266,7 +273,9 @@ fn warn_if_late(spec: &TaskSpec, delay: Duration, queue_ms: Option<u64>) {
         [("deadline", spec.deadline), ("queue timeout, which counts from submission,", queue_end)];
     for (limit, end) in limits {
         if start > now && end.is_some_and(|end| end <= start) {
-            warn(format!("the task can never run: its {limit} passes before it may start"));
+            let message = format!("the task can never run: its {limit} passes before it may start");
+            return Err(fatal(Exit::Usage, message, "start it earlier, or allow it more time"));
         }
     }
+    Ok(())
 }

@@ -29,9 +29,6 @@ struct Explanation {
     /// The warning of a replay that began new work without asking for a recorded step.
     #[serde(skip_serializing_if = "Option::is_none")]
     diverged: Option<String>,
-    /// The warning of a component that has run steps at once.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    overlap: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     run: Option<RunView>,
 }
@@ -42,8 +39,8 @@ fn warning(journal: &[JournalEntry], note: &str) -> Option<String> {
     serde_json::from_slice(message).ok()
 }
 
-/// The last trace of a handler, for a wait that has no time of its own: one from below feature level
-/// 27, or one that no handler has begun.
+/// The last trace of a handler, for a wait that has no time of its own: one that was stored without
+/// it, or one that no handler has begun.
 fn last_seen(journal: &[JournalEntry], last_lease: Option<Time>) -> Time {
     let others = journal.iter().filter(|entry| !entry.is_early_signal());
     others.map(|entry| entry.created).chain(last_lease).max().unwrap_or(Time::ZERO)
@@ -121,13 +118,12 @@ impl Session<'_> {
             first += task.attempts.saturating_sub(DECISIONS_MAX);
         }
         let diverged = warning(&journal, note::DIVERGED);
-        let overlap = warning(&journal, note::OVERLAP);
         self.output.item(
-            &Explanation { response, signals, diverged, overlap, run: found.run },
+            &Explanation { response, signals, diverged, run: found.run },
             |explanation| {
                 let mut rows = table(&explanation.response.why, explanation.run.as_ref(), first);
                 explanation.signals.add_notes(&mut rows);
-                for message in explanation.diverged.iter().chain(&explanation.overlap) {
+                if let Some(message) = &explanation.diverged {
                     rows.note(format!("warning: {message}"));
                 }
                 rows
@@ -178,6 +174,11 @@ fn table(why: &TaskExplanation, run: Option<&RunView>, first: u32) -> Table {
         let is_running = why.history.decisions.last().is_some_and(|last| last.ended.is_none());
         table.note(if is_running { waits.clone() } else { format!("waiting: {waits}") });
     }
+    if let Some(paused) = run.filter(|run| run.paused.is_some()) {
+        for way in run::ways_forward(why.history.task, paused) {
+            table.note(format!("next: {way}"));
+        }
+    }
     table
 }
 
@@ -227,6 +228,7 @@ mod tests {
             settled: settled.map(Time),
             value: settled.map(|_at| Payload::Inline(bytes::Bytes::new())),
             error: None,
+            types: None,
             timed_out: false,
             task: None,
             due: None,

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use bytes::Bytes;
 use quorate_types::http::signal_warning;
 use quorate_types::service::Consistency;
 use quorate_types::workflow::{JournalEntry, JournalPage, TreeTask, Waiting, WorkflowSummary};
@@ -11,7 +10,6 @@ use serde_json::json;
 
 use super::{duration_text, first_line, payload_text};
 use crate::commands::{Session, consistency, content, now, or_dash, prior_state, time_text};
-use crate::input;
 use crate::output::{Table, notice, warn};
 
 impl Session<'_> {
@@ -22,19 +20,10 @@ impl Session<'_> {
         text: Option<&str>,
         file: Option<&Path>,
     ) -> anyhow::Result<()> {
-        let has_value = text.is_some() || file.is_some();
-        let value = if has_value { content(text, file)? } else { Bytes::new() };
+        let value = content(text, file)?;
         self.check_task_namespace(id, false).await?;
         let mismatch = self.signal_mismatch(id, name).await?;
 
-        // Standard input may belong to a `while read` loop around this command, so it stays unread.
-        if !has_value && input::stdin_is_redirected() {
-            warn(format!(
-                "standard input is ignored, so the signal's value is empty, and it cannot be \
-                 changed once it is sent. If the task needs a value, run `quorate task cancel {id}`, \
-                 submit it again, and signal it with `-f -`. For no value, pass `-i ''`"
-            ));
-        }
         // The node's warning would repeat `mismatch`.
         self.client.signal_with_warnings(id, name, value).await?;
 
@@ -97,7 +86,7 @@ pub(super) fn add_fields(
         table.field("journal", format!("{settled} of {entries} entries settled"));
     }
     if *cancelling {
-        table.field("cancelling", "yes, with a grace period");
+        table.field("cancelling", "yes; its handler may compensate");
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use quorate_node::WitWorld;
+use quorate_types::parse;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -49,12 +50,11 @@ enum Engine {
 
 impl Engine {
     fn of(dir: &Path) -> anyhow::Result<Self> {
-        let Ok(text) = fs::read_to_string(dir.join("package.json")) else {
+        let Ok(bytes) = fs::read(dir.join("package.json")) else {
             return Ok(Self::default());
         };
-        // npm accepts a byte order mark.
-        let manifest: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
-            .context("invalid package.json")?;
+        let text = parse::text(&bytes).context("invalid package.json")?;
+        let manifest: Value = serde_json::from_str(&text).context("invalid package.json")?;
         let Some(settings) = manifest.get("quorate") else { return Ok(Self::default()) };
 
         let settings =

@@ -62,7 +62,7 @@ impl Interpreter {
         let inputs = (&files, templates::runtime(lang), build::STARLINGMONKEY_RUNTIME, tools);
         let key = Digest::of(format!("{inputs:?}").as_bytes()).short();
         let dir = cache()?.with_file_name("interpreters").join(format!("{name}-{key}"));
-        let project = Project { name: "interpreter".to_owned(), world: World::Agent, lang };
+        let project = Project::new("interpreter".to_owned(), World::Agent, lang);
 
         let _lock = lock(&dir)?;
         if !dir.join(WRITTEN).exists() {

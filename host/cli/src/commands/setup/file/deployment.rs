@@ -18,7 +18,7 @@ pub(super) struct DeploymentEntry {
     name: String,
     namespace: Option<String>,
     plugin: String,
-    replicas: Option<Replicas>,
+    pub(super) replicas: Option<Replicas>,
     concurrency: Option<u32>,
     weight: Option<u32>,
     capabilities: Option<CapabilitySet>,

@@ -14,7 +14,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
 use quorate_client::PolicyOptions;
-use quorate_node::{Class, toml_file};
+use quorate_node::toml_file;
 use quorate_types::deployment::DeploymentName;
 use quorate_types::plugin::{Publisher, Release};
 use quorate_types::{Digest, parse};
@@ -82,14 +82,25 @@ pub(super) struct Entry {
     pub(super) definition: Definition,
     /// For a policy: the way to apply it.
     pub(super) options: PolicyOptions,
+    /// For a balancer that omits `on_error`: its limits if its component fails closed.
+    limits_if_closed: Option<quorate_types::rollout::Limits>,
     /// For a schedule: whether the file omits `paused`.
     pub(super) keeps_pause: bool,
+    /// For a deployment: whether the file omits `replicas`.
+    pub(super) keeps_replicas: bool,
     pub(super) line: usize,
 }
 
 impl Entry {
     fn new(definition: Definition) -> Self {
-        Self { definition, options: PolicyOptions::default(), keeps_pause: false, line: 0 }
+        Self {
+            definition,
+            options: PolicyOptions::default(),
+            limits_if_closed: None,
+            keeps_pause: false,
+            keeps_replicas: false,
+            line: 0,
+        }
     }
 }
 
@@ -100,7 +111,7 @@ impl<'a> SetupFile<'a> {
         let text = parse::text(&bytes)
             .map_err(|error| fatal(Exit::Usage, format!("{name}: {error}"), ""))?;
         // A checkout on Windows must not change the values that span several lines.
-        let text = parse::strip_bom(&text).replace("\r\n", "\n");
+        let text = text.replace("\r\n", "\n");
 
         let document = toml_file::parse_large(Path::new(&name), &text)
             .map_err(|error| fatal(Exit::Usage, error.to_string(), ""))?;
@@ -132,11 +143,12 @@ impl<'a> SetupFile<'a> {
             resolved.push((line, Ok(Entry::new(Definition::Publisher(entry)))));
         }
         for (line, entry) in lines("deployment").zip(deployment) {
-            resolved.push((line, entry.resolve(namespace, &mut sources).map(Entry::new)));
+            let keeps_replicas = entry.replicas.is_none();
+            let complete = |definition| Entry { keeps_replicas, ..Entry::new(definition) };
+            resolved.push((line, entry.resolve(namespace, &mut sources).map(complete)));
         }
         for (line, entry) in lines("policy").zip(policy) {
-            let complete = |(definition, options)| Entry { options, ..Entry::new(definition) };
-            resolved.push((line, entry.resolve(&mut sources).map(complete)));
+            resolved.push((line, entry.resolve(&mut sources)));
         }
         for (line, entry) in lines("quota").zip(quota) {
             resolved.push((line, entry.resolve(namespace).map(Entry::new)));
@@ -226,9 +238,8 @@ pub(super) fn keys_of(
             DeploymentEntry::of(id, digest, *spec, place)?.serialize(output)
         }
         Definition::Policy(slot, policy) => {
-            let class = blobs.get(&policy.digest).and_then(|it| Class::of_policy(it).ok());
-            PolicyEntry::of(slot, policy, class == Some(Class::Interpreted), place)?
-                .serialize(output)
+            let component = blobs.get(&policy.digest).map(|it| &it[..]);
+            PolicyEntry::of(slot, policy, component, place)?.serialize(output)
         }
         Definition::Quota(id, quota) => QuotaEntry::of(id, *quota).serialize(output),
         Definition::Schedule(spec) => ScheduleEntry::of(*spec, place)?.serialize(output),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::bail;
 use quorate_client::PolicyOptions;
 use quorate_node::preflight::{check_plan, check_policy};
+use quorate_node::{Class, default_on_error};
 use quorate_types::policy_rules::PolicyRules;
 use quorate_types::policy_slot::{AppliedPolicy, OnError, PolicyKind, PolicyScope, PolicySlotName};
 use quorate_types::rollout::{Plan, parse_share, share_text};
@@ -13,7 +14,7 @@ use toml::Value;
 
 use super::sources::{Sources, stem};
 use super::values::{Millis, Parsed, unless, unless_empty};
-use super::{Artifact, Place};
+use super::{Artifact, Desired, Entry, Place};
 use crate::args::policy::{RollbackIf, RolloutArgs};
 use crate::commands::setup::Definition;
 
@@ -67,29 +68,37 @@ impl Rollout {
         self.rollback_if.is_none()
     }
 
-    fn resolve(self, on_error: OnError) -> anyhow::Result<(Plan, PolicyRules)> {
+    fn flags(self, on_error: Option<OnError>) -> anyhow::Result<RolloutArgs> {
         let duration = |Millis(millis)| Duration::from_millis(millis);
         let default = Plan::default();
-        let flags = RolloutArgs {
+        Ok(RolloutArgs {
             shadow: self.shadow.map(duration),
             canary: self.canary.iter().map(|it| parse_share(it)).collect::<Result<_, _>>()?,
             step: self.step.map(duration),
             soak: duration(self.soak.unwrap_or(Millis(default.soak_ms))),
             rollback_if: self.rollback_if.map(|limits| limits.0),
             on_error,
-        };
+        })
+    }
+}
 
-        let plan = flags.plan()?;
-        check_plan(&plan)?;
-        Ok((plan, flags.criteria()?.rules))
+impl Desired {
+    /// Gives each balancer that omits `on_error` the mode of its component, which `blobs` must have.
+    pub(in crate::commands::setup) fn default_error_modes(&mut self) {
+        for entry in self.entries.values_mut() {
+            if let Definition::Policy(_slot, policy) = &mut entry.definition
+                && let Some(limits) = entry.limits_if_closed
+                && default_on_error(&self.blobs[&policy.digest]) == OnError::Reject
+            {
+                policy.rules.on_error = OnError::Reject;
+                entry.options.plan.limits = limits;
+            }
+        }
     }
 }
 
 impl PolicyEntry {
-    pub(super) fn resolve(
-        self,
-        sources: &mut Sources<'_>,
-    ) -> anyhow::Result<(Definition, PolicyOptions)> {
+    pub(super) fn resolve(self, sources: &mut Sources<'_>) -> anyhow::Result<Entry> {
         let kind = match self.slot {
             Slot::Balancer => PolicyKind::Balancer,
             Slot::Failure => PolicyKind::Failure,
@@ -108,7 +117,10 @@ impl PolicyEntry {
         let name = self.name.unwrap_or(default_name);
         check_policy(&slot.to_string(), &name, kind.name(), config.as_bytes())?;
 
-        let (plan, rules) = self.rollout.resolve(self.on_error.unwrap_or_default())?;
+        let flags = self.rollout.flags(self.on_error)?;
+        let plan = flags.plan()?;
+        check_plan(&plan)?;
+        let rules = flags.criteria(self.on_error.unwrap_or_default())?.rules;
         rules.check(&slot.to_string())?;
 
         let options = PolicyOptions {
@@ -119,17 +131,25 @@ impl PolicyEntry {
         };
         let mut policy = AppliedPolicy::new(name, digest, config);
         policy.rules = rules;
-        Ok((Definition::Policy(slot, policy), options))
+
+        let omits_mode = kind == PolicyKind::Balancer && self.on_error.is_none();
+        let limits_if_closed = omits_mode.then_some(flags.criteria(OnError::Reject)?.limits);
+        Ok(Entry { options, limits_if_closed, ..Entry::new(Definition::Policy(slot, policy)) })
     }
 
     pub(super) fn of(
         slot: PolicySlotName,
         policy: AppliedPolicy,
-        is_slow: bool,
+        component: Option<&[u8]>,
         place: Place<'_>,
     ) -> anyhow::Result<Self> {
         let PolicyScope { namespace, capability } = slot.scope;
         let plugin = place(Artifact::Component, &policy.name, policy.digest)?;
+        let is_slow =
+            component.and_then(|it| Class::of_policy(it).ok()) == Some(Class::Interpreted);
+        let modes = [Some(policy.rules.on_error), component.map(default_on_error)];
+        let shows_mode = modes.contains(&Some(OnError::Reject));
+
         Ok(Self {
             slot: match slot.kind {
                 PolicyKind::Balancer => Slot::Balancer,
@@ -141,7 +161,7 @@ impl PolicyEntry {
             plugin,
             config: unless_empty(policy.config).map(Value::String),
             allow_slow: unless_empty(is_slow),
-            on_error: unless_empty(policy.rules.on_error),
+            on_error: shows_mode.then_some(policy.rules.on_error),
             rollout: Rollout::of(policy.rules)?,
         })
     }

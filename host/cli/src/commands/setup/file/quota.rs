@@ -4,7 +4,7 @@ use std::fmt;
 
 use quorate_node::preflight::{check_name, check_plain_name};
 use quorate_types::queue::ScopedName;
-use quorate_types::quota::{Quota, QuotaRule, Rate, StoredAmounts};
+use quorate_types::quota::{Quota, Rate, StoredAmounts};
 use serde::de::{Error as _, MapAccess, Visitor};
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -31,7 +31,7 @@ pub(super) struct QuotaEntry {
 impl QuotaEntry {
     pub(super) fn resolve(self, namespace: &str) -> anyhow::Result<Definition> {
         let id = ScopedName::new(self.namespace.as_deref().unwrap_or(namespace), self.name);
-        let rule = QuotaRule {
+        let rule = Quota {
             queue: self.queue,
             key: self.key,
             running: self.running,
@@ -47,12 +47,11 @@ impl QuotaEntry {
         check_plain_name("the quota's name", &id.name)?;
         rule.queue.iter().try_for_each(|queue| check_name("queue", queue))?;
         rule.check()?;
-        Ok(Definition::Quota(id, Box::new(rule.into())))
+        Ok(Definition::Quota(id, Box::new(rule)))
     }
 
     pub(super) fn of(id: ScopedName, quota: Quota) -> Self {
-        let QuotaRule { queue, key, running, waiting, rate, burst, ordered, weight, stored } =
-            quota.into();
+        let Quota { queue, key, running, waiting, rate, burst, ordered, weight, stored } = quota;
         Self {
             name: id.name,
             namespace: Some(id.namespace),

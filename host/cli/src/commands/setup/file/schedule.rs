@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use anyhow::{bail, ensure};
 use quorate_types::routing::{LABEL_COST, LABEL_ROUTING_KEY};
-use quorate_types::schedule::{LABEL_OVERLAP, Overlap, ScheduleSpec, TIME_ZONE_DEFAULT};
-use quorate_types::task::LABEL_FAIRNESS_KEY;
-use quorate_types::{Digest, Payload, Retry, TaskDefinition, TaskSpec, Timeouts};
+use quorate_types::schedule::{Overlap, ScheduleSpec, TIME_ZONE_DEFAULT};
+use quorate_types::task::{LABEL_FAIRNESS_KEY, chosen_retention_ms};
+use quorate_types::{Digest, Payload, Retry, TaskSpec, Timeouts};
 use serde::{Deserialize, Serialize};
 
 use super::sources::Sources;
@@ -91,25 +91,25 @@ impl ScheduleEntry {
                 backoff_max_ms: self.backoff_max.map_or(default.retry.backoff_max_ms, |it| it.0),
                 jitter_ppm: self.jitter_ppm.unwrap_or(default.retry.jitter_ppm),
             },
-            labels,
-            retention_ms: self.retention.map_or(default.retention_ms, |it| it.0),
+            retention_ms: self
+                .retention
+                .map_or(default.retention_ms, |it| chosen_retention_ms(it.0)),
             deterministic: self.deterministic.unwrap_or(false),
             liars_max: self.byzantine.unwrap_or(0),
             ..default
         };
 
-        let mut spec = ScheduleSpec::new(self.name, self.cron, task);
+        let mut spec = ScheduleSpec::new(self.name, self.cron, task.with_all_labels(labels));
         spec.time_zone = self.time_zone.unwrap_or(spec.time_zone);
         spec.paused = self.paused.unwrap_or(false);
         spec.counts_lost = self.attempts.is_some();
-        let overlap = self.overlap.unwrap_or_else(|| spec.overlap());
+        let overlap = self.overlap.unwrap_or(spec.overlap);
         Ok(Definition::Schedule(Box::new(spec.with_overlap(overlap))))
     }
 
     pub(super) fn of(spec: ScheduleSpec, place: Place<'_>) -> anyhow::Result<Self> {
-        let overlap = spec.overlap();
-        // The stored form is the one that gains fields, and a new one must not compile here.
-        let TaskDefinition {
+        // A new field of a task must not compile here.
+        let TaskSpec {
             namespace,
             queue,
             capabilities,
@@ -129,7 +129,7 @@ impl ScheduleEntry {
             idempotency_key: _,
             session: _,
             trace: _,
-        } = spec.task.into();
+        } = spec.task;
 
         let mut in_file =
             |digest| place(Artifact::Input, &format!("{namespace}-{}", spec.name), digest);
@@ -141,7 +141,6 @@ impl ScheduleEntry {
             Payload::Blob { digest, .. } => (None, Some(in_file(digest)?)),
         };
 
-        labels.remove(LABEL_OVERLAP);
         let routing_key = labels.remove(LABEL_ROUTING_KEY);
         let exact_number =
             |text: &String| text.parse().ok().filter(|it: &u32| it.to_string() == *text);
@@ -156,7 +155,7 @@ impl ScheduleEntry {
             namespace: Some(namespace),
             cron: spec.cron,
             time_zone: unless(spec.time_zone, TIME_ZONE_DEFAULT.to_owned()),
-            overlap: unless(overlap, Overlap::Allow),
+            overlap: unless(spec.overlap, Overlap::Allow),
             paused: unless_empty(spec.paused),
             capabilities,
             queue: unless(queue, default.queue),
