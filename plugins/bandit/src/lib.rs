@@ -241,3 +241,15 @@ impl Balancer for Bandit {
 }
 
 quorate_sdk::export_balancer!(Bandit);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_is_piecewise_linear() {
+        let logs = [1, 2, 3, 4, 7, 1 << 31].map(log);
+        assert_eq!(logs, [0, 65_536, 98_304, 131_072, 180_224, 31 * 65_536]);
+        assert!(log(u32::MAX) < COST_MAX);
+    }
+}

@@ -18,6 +18,10 @@ const SUCCESS_PPM_MIN: u32 = 62_500;
 const OUTLIER_FACTOR: u32 = 4;
 /// The success of an endpoint that has had no outlier or failure in its last five replies.
 const TRUSTED_PPM: u32 = 937_500;
+/// A call up to this long spends much of its time between the nodes.
+const SHORT_US: u64 = 10_000;
+/// The penalty at `TRUSTED_PPM`.
+const TRUSTED_PENALTY: u64 = 291;
 const HALVINGS_MAX: u64 = 31;
 const RECORD_LEN: usize = 20;
 
@@ -163,6 +167,7 @@ impl PeakEwma {
     }
 
     /// Whether a local endpoint has spare capacity, and answers clearly sooner than the remote ones.
+    /// For short calls, it need only be about as fast.
     fn is_near(&self, local: &Endpoint, sample: &[usize]) -> bool {
         if 2 * local.in_flight >= local.capacity || local.latency_us == 0 {
             return false;
@@ -170,8 +175,13 @@ impl PeakEwma {
         let sample = sample.iter().map(|index| &self.endpoints[*index]);
         let remote = sample.filter(|it| !it.is_local && it.latency_us > 0);
         let remote_us = remote.map(|it| it.latency_us >> (self.halvings(it.at) / 4)).min();
-        let own = u64::from(local.latency_us) * local.aged_penalty(self.halvings(local.at));
-        remote_us.is_some_and(|remote_us| 4 * own <= 3 * 256 * u64::from(remote_us))
+        let Some(remote_us) = remote_us.map(u64::from) else { return false };
+
+        let own_us = u64::from(local.latency_us);
+        let penalty = local.aged_penalty(self.halvings(local.at));
+        let is_sooner = 4 * own_us * penalty <= 3 * 256 * remote_us;
+        is_sooner
+            || (remote_us <= SHORT_US && penalty <= TRUSTED_PENALTY && 2 * own_us <= 3 * remote_us)
     }
 
     /// Returns the index with the lowest price. Ties go to a local endpoint, then the lower index.

@@ -1,14 +1,19 @@
-//! The [`Balancer`] trait and its adapter to the WIT interface.
+//! Balancers that only weigh load. They read columns of numbers and always pick an endpoint, so the
+//! host can take their picks in batches, through `quorate:batching`.
 //!
-//! A pool's slots are ascending, and a balancer refers to them by *index* in that list. The adapter
+//! A pool's slots are ascending, and a balancer refers to them by *index* in that list. The SDK
 //! validates the host's input and converts slots to indexes before calling the balancer.
 
-use core::cell::RefCell;
+mod component;
+mod pool;
+mod records;
 
+#[doc(hidden)]
+pub use self::component::Component;
+/// The bindings of `quorate:batching`.
+pub use crate::bindings::batching::exports::quorate::batching::batching as contract;
 use crate::config::Config;
-use crate::{Fault, Outcome, Slot, Snapshot, invalid};
-
-pub use crate::bindings::policy::exports::quorate::balancer::balancing as contract;
+use crate::{Fault, Outcome, Slot, Snapshot};
 
 /// Maximum number of picks in one batch.
 pub const BATCH_MAX: u32 = 1024;
@@ -106,138 +111,17 @@ pub fn index_of(slots: &[Slot], slot: Slot) -> Option<usize> {
     slots.binary_search(&slot).ok()
 }
 
-/// Former name of [`index_of`].
-#[deprecated(note = "renamed to `index_of`")]
-pub fn place_of(slots: &[Slot], slot: Slot) -> Option<usize> {
-    index_of(slots, slot)
-}
-
-/// Implements the WIT `pool` resource for a balancer.
-#[doc(hidden)]
-pub struct Pool<B> {
-    inner: RefCell<Inner<B>>,
-}
-
-struct Inner<B> {
-    balancer: B,
-    /// Number of observations, including those of predecessors.
-    applied: u64,
-}
-
-impl<B: Balancer> Pool<B> {
-    fn make(config: &[u8], seed: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
-        let config = Config::parse(config, B::CONFIG_KEYS)?;
-        if let Some(prior) = prior
-            && !B::READS_SCHEMAS.contains(&prior.schema)
-        {
-            return Err(Fault::UnsupportedSchema(prior.schema));
-        }
-        let balancer = B::open(&config, seed, prior)?;
-        let applied = prior.map_or(0, |prior| prior.applied);
-        Ok(Self { inner: RefCell::new(Inner { balancer, applied }) })
-    }
-}
-
-impl<B: Balancer> contract::GuestPool for Pool<B> {
-    fn open(config: Vec<u8>, seed: u64) -> Result<contract::Pool, Fault> {
-        Self::make(&config, seed, None).map(contract::Pool::new)
-    }
-
-    fn restore(config: Vec<u8>, seed: u64, prior: Snapshot) -> Result<contract::Pool, Fault> {
-        Self::make(&config, seed, Some(&prior)).map(contract::Pool::new)
-    }
-
-    fn replace(&self, _revision: u64, slots: Vec<Slot>, columns: Vec<i64>) -> Result<(), Fault> {
-        if slots.windows(2).any(|pair| pair[0] >= pair[1]) {
-            return Err(invalid("the slots do not ascend"));
-        }
-        if Some(columns.len()) != slots.len().checked_mul(B::FEATURES.len()) {
-            return Err(invalid("each column needs one value per slot"));
-        }
-        let columns = Columns { values: &columns, slots: slots.len() };
-        self.inner.borrow_mut().balancer.replace(slots, columns);
-        Ok(())
-    }
-
-    fn patch(&self, feature: u32, slots: Vec<Slot>, values: Vec<i64>) -> Result<(), Fault> {
-        let feature = feature as usize;
-        if feature >= B::FEATURES.len() {
-            return Err(invalid("the policy has no such feature"));
-        }
-        if slots.len() != values.len() {
-            return Err(invalid("expected one value per slot"));
-        }
-        let balancer = &mut self.inner.borrow_mut().balancer;
-        if slots.iter().any(|slot| index_of(balancer.slots(), *slot).is_none()) {
-            return Err(invalid("a slot is not in the pool"));
-        }
-        for (slot, value) in slots.iter().zip(values) {
-            if let Some(index) = index_of(balancer.slots(), *slot) {
-                balancer.patch(feature, index, value);
-            }
-        }
-        Ok(())
-    }
-
-    #[inline]
-    fn pick(&self, key: u64, cost: u32) -> Option<Slot> {
-        self.inner.borrow_mut().balancer.pick(key, cost)
-    }
-
-    fn pick_batch(&self, first_key: u64, count: u32) -> Vec<Slot> {
-        let count = count.min(BATCH_MAX);
-        let mut picked = Vec::with_capacity(count as usize);
-        self.inner.borrow_mut().balancer.pick_batch(first_key, count, &mut picked);
-        picked
-    }
-
-    fn observe(&self, slots: Vec<Slot>, latency_us: Vec<u64>, outcomes: Vec<Outcome>) {
-        let inner = &mut *self.inner.borrow_mut();
-        inner.applied = inner.applied.saturating_add(slots.len() as u64);
-        for ((slot, latency_us), outcome) in slots.iter().zip(latency_us).zip(outcomes) {
-            // Ignore slots that have left the pool.
-            if let Some(index) = index_of(inner.balancer.slots(), *slot) {
-                inner.balancer.ended(index, latency_us, outcome);
-            }
-        }
-    }
-
-    fn save(&self) -> Result<Snapshot, Fault> {
-        let inner = self.inner.borrow();
-        let body = inner.balancer.save();
-        if body.len() > SNAPSHOT_BYTES_MAX {
-            return Err(Fault::Internal("the state exceeds the snapshot size limit".into()));
-        }
-        Ok(Snapshot { schema: B::STATE_SCHEMA, applied: inner.applied, body })
-    }
-}
-
-/// Implements the WIT interface for a balancer.
-#[doc(hidden)]
-pub struct Component<B>(core::marker::PhantomData<B>);
-
-impl<B: Balancer> contract::Guest for Component<B> {
-    type Pool = Pool<B>;
-
-    fn describe() -> contract::Descriptor {
-        contract::Descriptor {
-            name: B::NAME.into(),
-            state_schema: B::STATE_SCHEMA,
-            reads_schemas: B::READS_SCHEMAS.to_vec(),
-            features: B::FEATURES.iter().map(|name| (*name).into()).collect(),
-            max_batch: B::PICKS_MAX,
-        }
-    }
-}
-
 /// Exports a type that implements [`Balancer`](crate::balancer::Balancer) as the component.
 #[macro_export]
 macro_rules! export_balancer {
     ($balancer:ty) => {
         #[doc(hidden)]
         type QuorateComponent = $crate::balancer::Component<$balancer>;
-        $crate::exported::policy::export_policy!(
-            QuorateComponent with_types_in $crate::exported::policy
+        $crate::exported::balancing::export_balancing!(
+            QuorateComponent with_types_in $crate::exported::balancing
+        );
+        $crate::exported::batching::export_batching!(
+            QuorateComponent with_types_in $crate::exported::batching
         );
     };
 }

@@ -2,42 +2,31 @@
 
 #![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated from wit/")]
 
-pub mod policy {
+pub mod balancing {
     wit_bindgen::generate!({
         path: ["wit/common", "wit/balancer"],
         world: "quorate:balancer/policy",
         generate_all,
+        with: { "quorate:common/types@0.1.0": crate::bindings::batching::quorate::common::types },
+        pub_export_macro: true,
+        export_macro_name: "export_balancing",
+        default_bindings_module: "quorate_sdk::exported::balancing",
+    });
+}
+
+pub mod batching {
+    wit_bindgen::generate!({
+        path: ["wit/common", "wit/balancer", "wit/batching"],
+        // The package's own world also exports `balancing`, whose macros a crate can define once.
+        inline: "package quorate:sdk; world batcher { export quorate:batching/batching@0.1.0; }",
+        world: "quorate:sdk/batcher",
+        generate_all,
+        // The other modules use these shared types, so all of them are needed.
+        generate_unused_types: true,
         additional_derives: [PartialEq, Eq],
         pub_export_macro: true,
-        export_macro_name: "export_policy",
-        default_bindings_module: "quorate_sdk::exported::policy",
-    });
-}
-
-pub mod routing {
-    wit_bindgen::generate!({
-        path: ["wit/common", "wit/balancer-0.2.0"],
-        // The generated macros are named after the world, and both versions share its name.
-        inline: "package quorate:sdk; world router { export quorate:balancer/balancing@0.2.0; }",
-        world: "quorate:sdk/router",
-        generate_all,
-        with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
-        pub_export_macro: true,
-        export_macro_name: "export_router",
-        default_bindings_module: "quorate_sdk::exported::routing",
-    });
-}
-
-pub mod deciding {
-    wit_bindgen::generate!({
-        path: ["wit/common", "wit/balancer-0.3.0"],
-        inline: "package quorate:sdk; world decider { export quorate:balancer/balancing@0.3.0; }",
-        world: "quorate:sdk/decider",
-        generate_all,
-        with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
-        pub_export_macro: true,
-        export_macro_name: "export_decider",
-        default_bindings_module: "quorate_sdk::exported::deciding",
+        export_macro_name: "export_batching",
+        default_bindings_module: "quorate_sdk::exported::batching",
     });
 }
 
@@ -46,7 +35,7 @@ pub mod agent {
         path: ["wit/common", "wit/host", "wit/agent", "wit/cluster", "wit/actions", "wit/workflow"],
         world: "quorate:workflow/agent",
         generate_all,
-        with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
+        with: { "quorate:common/types@0.1.0": crate::bindings::batching::quorate::common::types },
         pub_export_macro: true,
         export_macro_name: "export_agent",
         default_bindings_module: "quorate_sdk::exported::agent",
@@ -59,7 +48,7 @@ pub mod replay {
         inline: "package quorate:sdk; world replaying { import quorate:replay/replay@0.1.0; }",
         world: "quorate:sdk/replaying",
         generate_all,
-        with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
+        with: { "quorate:common/types@0.1.0": crate::bindings::batching::quorate::common::types },
     });
 }
 
@@ -69,7 +58,7 @@ pub mod session {
         inline: "package quorate:sdk; world sessions { import quorate:session/session@0.1.0; }",
         world: "quorate:sdk/sessions",
         generate_all,
-        with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
+        with: { "quorate:common/types@0.1.0": crate::bindings::batching::quorate::common::types },
         additional_derives: [Default],
     });
 }
@@ -80,31 +69,16 @@ pub mod metrics {
         inline: "package quorate:sdk; world reporting { import quorate:metrics/metrics@0.1.0; }",
         world: "quorate:sdk/reporting",
         generate_all,
-        with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
-    });
-}
-
-pub mod failure {
-    wit_bindgen::generate!({
-        path: ["wit/common", "wit/failure-0.0.1"],
-        world: "quorate:failure/failure-policy",
-        generate_all,
-        with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
-        additional_derives: [PartialEq, Eq],
-        pub_export_macro: true,
-        export_macro_name: "export_judge",
-        default_bindings_module: "quorate_sdk::exported::failure",
+        with: { "quorate:common/types@0.1.0": crate::bindings::batching::quorate::common::types },
     });
 }
 
 pub mod handling {
     wit_bindgen::generate!({
         path: ["wit/common", "wit/failure"],
-        // The generated macros are named after the world, and both versions share its name.
-        inline: "package quorate:sdk; world handler { export quorate:failure/handling@0.1.0; }",
-        world: "quorate:sdk/handler",
+        world: "quorate:failure/failure-policy",
         generate_all,
-        with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
+        with: { "quorate:common/types@0.1.0": crate::bindings::batching::quorate::common::types },
         additional_derives: [PartialEq, Eq],
         pub_export_macro: true,
         export_macro_name: "export_handling",

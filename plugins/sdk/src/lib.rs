@@ -1,8 +1,8 @@
 //! SDK for writing Quorate plugins in Rust: implement one trait and call one macro.
 //!
 //! - Balancers are one function, or implement [`routing::Policy`], and call [`export_routing!`].
-//! - Balancers for `quorate:balancer@0.1.0` implement [`balancer::Balancer`] and call
-//!   [`export_balancer!`].
+//! - Balancers that only weigh load can implement [`balancer::Balancer`] and call
+//!   [`export_balancer!`] instead, which makes each pick cheaper.
 //! - Agents implement [`agent::Agent`] and call [`export_agent!`].
 //! - Failure policies implement [`failure_handling::FailurePolicy`] and call
 //!   [`export_failure_handler!`].
@@ -17,7 +17,6 @@ pub mod balancer;
 mod bindings;
 pub mod choices;
 pub mod config;
-pub mod failure;
 pub mod failure_handling;
 pub mod leadership;
 pub mod metrics;
@@ -28,7 +27,7 @@ pub mod splitmix;
 pub mod tournament;
 pub mod workflow;
 
-pub use bindings::policy::quorate::common::types::{Fault, Outcome, Slot, Snapshot};
+pub use bindings::batching::quorate::common::types::{Fault, Outcome, Slot, Snapshot};
 pub use choices::Choices;
 pub use config::Config;
 pub use splitmix::SplitMix64;
@@ -37,7 +36,7 @@ pub use tournament::Tournament;
 /// Internal items used by the export macros.
 #[doc(hidden)]
 pub mod exported {
-    pub use crate::bindings::{agent, deciding, failure, handling, policy, routing};
+    pub use crate::bindings::{agent, balancing, batching, handling};
 }
 
 /// Creates a fault for invalid input, which is not retried.

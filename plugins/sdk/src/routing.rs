@@ -1,4 +1,4 @@
-//! Balancers for `quorate:balancer@0.3.0`, which see their endpoints, the request and the response.
+//! Balancers that see their endpoints, the request and the response.
 //!
 //! A simple policy is one function and one call of [`export_routing!`](crate::export_routing):
 //!
@@ -34,9 +34,8 @@ pub use self::prefix_cache::PrefixCache;
 pub use self::select::{least_loaded, lowest_score, rendezvous, rendezvous_hash};
 pub use self::testing::TestPool;
 pub use self::work::{Inputs, Work};
-use crate::bindings::deciding::exports::quorate::balancer::balancing as host;
-/// The bindings of `quorate:balancer@0.2.0`.
-pub use crate::bindings::routing::exports::quorate::balancer::balancing as contract;
+/// The bindings of `quorate:balancer`.
+pub use crate::bindings::balancing::exports::quorate::balancer::balancing as contract;
 use crate::{Fault, Outcome};
 
 /// A balancer with a configuration or state. Each node has its own instances, which share nothing.
@@ -186,8 +185,8 @@ macro_rules! export_routing {
     ($policy:ty) => {
         #[doc(hidden)]
         type QuorateComponent = $crate::routing::Component<$policy>;
-        $crate::exported::deciding::export_decider!(
-            QuorateComponent with_types_in $crate::exported::deciding
+        $crate::exported::balancing::export_balancing!(
+            QuorateComponent with_types_in $crate::exported::balancing
         );
     };
 }

@@ -1,4 +1,4 @@
-//! SplitMix64, the random number generator that the balancer contract specifies.
+//! SplitMix64, the random number generator of the built-in policies.
 
 /// A deterministic pseudorandom number generator.
 #[derive(Clone, Debug)]

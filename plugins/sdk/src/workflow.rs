@@ -1,7 +1,8 @@
 //! Durable workflows: steps, child tasks, signals and sleep. They need the grant `journal`.
 //!
 //! A wait that is not yet met never returns. The task is later handled again from the top, and each
-//! function finds its answer in the task's journal.
+//! function finds its answer in the task's journal. A run that keeps failing pauses, and so does one
+//! whose new code would skip a part of its journal.
 //!
 //! ```no_run
 //! use quorate_sdk::Fault;
@@ -21,7 +22,7 @@ pub use crate::bindings::agent::quorate::workflow::journal;
 pub use crate::bindings::replay::quorate::replay::replay;
 
 /// Runs `function` and records its result, unless an earlier attempt has. A fault is not recorded,
-/// so the next attempt runs the step again.
+/// so return it from `handle`, and the next attempt runs the step again.
 pub fn step(
     name: &str,
     function: impl FnOnce() -> Result<Vec<u8>, Fault>,

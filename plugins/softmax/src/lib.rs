@@ -157,3 +157,38 @@ impl Balancer for Softmax {
 }
 
 quorate_sdk::export_balancer!(Softmax);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the weight of a value that is `deficit` below the best.
+    fn weight(deficit: i32, temperature: u64) -> u64 {
+        let Ok(mut policy) = Softmax::open(&Config::default(), 0, None) else { panic!("refused") };
+        policy.temperature = 1_000_000 * temperature;
+        policy.weight(-deficit)
+    }
+
+    #[test]
+    fn weights_are_powers_of_e() {
+        for (deficit, temperature, exponent) in [
+            (0, 1_000, 0.0),
+            (1_000_000, 1_000, -1.0),
+            (1_000_000, 500, -2.0),
+            (7_300_000, 1_000, -7.3),
+            (300_000, 2_000, -0.15),
+        ] {
+            let share = weight(deficit, temperature) as f64 / 2.0_f64.powi(32);
+            // A step is 1/256 of a halving, which is 0.27 %.
+            let error = (share / f64::exp(exponent) - 1.0).abs();
+            assert!(error < 0.003, "{deficit} {temperature}: {share}");
+        }
+    }
+
+    #[test]
+    fn every_slot_has_positive_weight() {
+        for temperature in [1, 1_000, TEMPERATURE_MAX] {
+            assert!(weight(i32::MAX, temperature) >= 1, "{temperature}");
+        }
+    }
+}

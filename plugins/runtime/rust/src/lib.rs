@@ -5,30 +5,27 @@ pub mod routing;
 pub mod splitmix;
 
 mod bindings {
-    // A project has one version of the interface, for which the SDK has two names.
-    pub use deciding as routing;
-
-    pub mod deciding {
+    pub mod balancing {
         wit_bindgen::generate!({
             path: "../wit",
             world: "policy",
             generate_all,
             additional_derives: [PartialEq],
             pub_export_macro: true,
-            export_macro_name: "export_decider",
-            default_bindings_module: "quorate_sdk::exported::deciding",
+            export_macro_name: "export_balancing",
+            default_bindings_module: "quorate_sdk::exported::balancing",
         });
     }
 }
 
-pub use bindings::routing::quorate::common::types::{Fault, Outcome, Slot, Snapshot};
+pub use bindings::balancing::quorate::common::types::{Fault, Outcome, Slot, Snapshot};
 pub use config::Config;
 pub use splitmix::SplitMix64;
 
 /// Internal items used by the export macro.
 #[doc(hidden)]
 pub mod exported {
-    pub use crate::bindings::deciding;
+    pub use crate::bindings::balancing;
 }
 
 /// Creates a fault for invalid input, which is not retried.

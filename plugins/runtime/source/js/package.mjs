@@ -32,7 +32,7 @@ async function packageWorker() {
 
   write("app/worker.js", bundled.script);
   write("app/worker.lines", JSON.stringify(bundled.lines));
-  return description;
+  return { ...description, uses_client: bundled.usesClient };
 }
 
 let description;

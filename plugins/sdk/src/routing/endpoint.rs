@@ -1,6 +1,6 @@
 //! An agent, as a policy sees it.
 
-use super::{Labels, find, host, set};
+use super::{Labels, contract, find, set};
 use crate::{Slot, SplitMix64};
 
 /// An agent that can take the work.
@@ -92,7 +92,7 @@ impl Endpoint {
         }
     }
 
-    pub(super) fn from_host(endpoint: host::Endpoint) -> Self {
+    pub(super) fn from_host(endpoint: contract::Endpoint) -> Self {
         Self {
             id: endpoint.id,
             name: endpoint.name,
@@ -112,7 +112,7 @@ impl Endpoint {
         }
     }
 
-    pub(super) fn set_load(&mut self, load: host::Load) {
+    pub(super) fn set_load(&mut self, load: contract::Load) {
         self.in_flight = load.in_flight;
         self.total_in_flight = load.total_in_flight;
         self.latency_us = load.latency_us;

@@ -5,7 +5,7 @@
 
 use std::rc::Rc;
 
-use super::{Decision, Endpoint, Labels, Observation, Policy, Rejection, Work, host};
+use super::{Decision, Endpoint, Labels, Observation, Policy, Rejection, Work, contract};
 use crate::{Fault, Slot, Snapshot, SplitMix64};
 
 const SNAPSHOT_BYTES_MAX: usize = 1 << 20;
@@ -78,7 +78,7 @@ impl<P: Policy> Pool<P> {
         }
     }
 
-    pub(super) fn pick(&mut self, work: host::Work) -> host::Decision {
+    pub(super) fn pick(&mut self, work: contract::Work) -> contract::Decision {
         let mut skipped: Vec<usize> = Vec::new();
         for index in work.skip.iter().filter_map(|slot| self.position(*slot).ok()) {
             // Inserting in order keeps the code of a sort out of every component.
@@ -100,11 +100,11 @@ impl<P: Policy> Pool<P> {
         let work = Work::from_host(work, Rc::clone(&self.entry_labels), self.random.draw());
         let decision = match self.policy.decide(&work, &self.endpoints) {
             Decision::Endpoint(chosen) if !chosen.is_skipped => {
-                host::Decision::Endpoint(chosen.slot)
+                contract::Decision::Endpoint(chosen.slot)
             }
-            Decision::Endpoint(_) | Decision::Wait => host::Decision::Wait,
+            Decision::Endpoint(_) | Decision::Wait => contract::Decision::Wait,
             Decision::Reject(Rejection { status, message, retry_after_ms }) => {
-                host::Decision::Reject(host::Rejection { status, message, retry_after_ms })
+                contract::Decision::Reject(contract::Rejection { status, message, retry_after_ms })
             }
         };
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::pool::Pool;
-use super::{Endpoint, Observation, Policy, Rejection, Work, host, set};
+use super::{Endpoint, Observation, Policy, Rejection, Work, contract, set};
 use crate::{Fault, Outcome, Slot, Snapshot};
 
 /// Drives a policy as a node does, and refers to endpoints by name.
@@ -13,7 +13,7 @@ use crate::{Fault, Outcome, Slot, Snapshot};
 /// pick as in flight until [`TestPool::finish`]. Its methods panic on an unknown name.
 pub struct TestPool<P> {
     pool: Pool<P>,
-    inputs: host::Inputs,
+    inputs: contract::Inputs,
     slots: BTreeMap<String, Slot>,
     next_slot: Slot,
 }
@@ -86,7 +86,7 @@ impl<P: Policy> TestPool<P> {
 
     /// Like [`Self::pick`], after the endpoints in `skip` were busy or have failed.
     pub fn pick_except(&mut self, work: Work, skip: &[&str]) -> Option<&str> {
-        let host::Decision::Endpoint(slot) = self.decide(work, skip) else { return None };
+        let contract::Decision::Endpoint(slot) = self.decide(work, skip) else { return None };
         let endpoint = self.pool.endpoint(slot)?;
         endpoint.in_flight += 1;
         endpoint.total_in_flight += 1;
@@ -95,12 +95,12 @@ impl<P: Policy> TestPool<P> {
 
     /// Returns the policy's rejection of the work, if that is its decision.
     pub fn rejection(&mut self, work: Work, skip: &[&str]) -> Option<Rejection> {
-        let host::Decision::Reject(rejection) = self.decide(work, skip) else { return None };
-        let host::Rejection { status, message, retry_after_ms } = rejection;
+        let contract::Decision::Reject(rejection) = self.decide(work, skip) else { return None };
+        let contract::Rejection { status, message, retry_after_ms } = rejection;
         Some(Rejection { status, message, retry_after_ms })
     }
 
-    fn decide(&mut self, work: Work, skip: &[&str]) -> host::Decision {
+    fn decide(&mut self, work: Work, skip: &[&str]) -> contract::Decision {
         let mut work = work.into_host(&self.inputs);
         work.skip = skip.iter().map(|name| self.endpoint(name).slot).collect();
         self.pool.pick(work)

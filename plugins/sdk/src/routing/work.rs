@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use super::{Labels, contract, find, host, set};
+use super::{Labels, contract, find, set};
 
 /// One attempt of a call or a task.
 #[derive(Clone, Debug)]
@@ -58,12 +58,9 @@ impl Work {
         find(&self.entry_labels, name).map(String::as_str)
     }
 
-    pub(super) fn from_host(work: host::Work, entry_labels: Rc<Labels>, random: u64) -> Self {
+    pub(super) fn from_host(work: contract::Work, entry_labels: Rc<Labels>, random: u64) -> Self {
         Self {
-            kind: match work.kind {
-                host::WorkKind::Call => contract::WorkKind::Call,
-                host::WorkKind::Task => contract::WorkKind::Task,
-            },
+            kind: work.kind,
             key: work.key,
             cost: work.cost,
             size: work.size,
@@ -80,18 +77,15 @@ impl Work {
     }
 
     /// Converts the work as a node would pass it: without the inputs that are not in `wanted`.
-    pub(super) fn into_host(mut self, wanted: &host::Inputs) -> host::Work {
+    pub(super) fn into_host(mut self, wanted: &contract::Inputs) -> contract::Work {
         self.labels.retain(|(name, _)| wanted.labels.contains(name));
         self.headers
             .retain(|(name, _)| wanted.headers.iter().any(|one| one.eq_ignore_ascii_case(name)));
         self.attributes.retain(|(name, _)| wanted.attributes.contains(name));
         self.prefix.truncate(wanted.prefix_blocks as usize);
 
-        host::Work {
-            kind: match self.kind {
-                contract::WorkKind::Call => host::WorkKind::Call,
-                contract::WorkKind::Task => host::WorkKind::Task,
-            },
+        contract::Work {
+            kind: self.kind,
             key: self.key,
             cost: self.cost,
             size: self.size,
@@ -161,11 +155,11 @@ impl Work {
 
 /// The optional inputs that a policy asks for. The others stay empty, and cost nothing.
 #[derive(Clone, Debug)]
-pub struct Inputs(pub(super) host::Inputs);
+pub struct Inputs(pub(crate) contract::Inputs);
 
 impl Default for Inputs {
     fn default() -> Self {
-        Self(host::Inputs {
+        Self(contract::Inputs {
             metrics: false,
             labels: Vec::new(),
             headers: Vec::new(),

@@ -1,5 +1,6 @@
 //! The examples of `docs/guides/hosted-workflows.md`.
 
+use crate::template::quorate::actions::locks;
 use crate::template::quorate::common::types::Fault;
 use crate::template::quorate::replay::replay;
 use crate::template::quorate::session::session;
@@ -13,6 +14,16 @@ fn spawning_children() -> Result<(), Fault> {
     journal::spawn("ship/0", "ship", b"book", None)?;
     journal::spawn("ship/1", "ship", b"pen", None)?;
     let outcomes = journal::all(&["ship/0".to_owned(), "ship/1".to_owned()])?;
+    Ok(())
+}
+
+fn locking_in_a_step() -> Result<(), Fault> {
+    if journal::begin_step("withdraw")?.is_none() {
+        let lock = locks::acquire("accounts/ann", 5_000)?.ok_or(Fault::Unavailable(1_000))?;
+        println!("withdrawing with token {}", lock.token());
+        lock.release()?;
+        journal::end_step("withdraw", &Outcome::Succeeded(Vec::new()))?;
+    }
     Ok(())
 }
 
@@ -33,7 +44,6 @@ fn racing_waits() -> Result<(), Fault> {
 }
 
 fn guarding_a_change() -> Result<(), Fault> {
-    replay::set_strict()?;
     pay("charge")?;
     if replay::patched("insurance")? {
         pay("insure")?;

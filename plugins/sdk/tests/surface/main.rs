@@ -2,7 +2,6 @@
 //!
 //! `tests/fixtures/surface/README.md` in the repository root describes how to extend it.
 
-#![allow(deprecated, reason = "a renamed item stays available under its released name")]
 #![allow(unused_macros, reason = "the macros are shared with the client's record")]
 
 #[macro_use]
@@ -21,7 +20,6 @@ use quorate_sdk::agent::{
 };
 use quorate_sdk::agent::{council, locks, membership, messages, tasks};
 use quorate_sdk::balancer::{self, Balancer, Columns};
-use quorate_sdk::failure::{self, Action, Failure, FailurePolicy, Heard};
 use quorate_sdk::leadership;
 use quorate_sdk::workflow::{self, journal};
 use quorate_sdk::{
@@ -30,11 +28,6 @@ use quorate_sdk::{
 };
 
 fields! {
-    Failure {
-        endpoint: u64, cause: failure::Cause, attempt: u32, attempts_max: u32, left_ms: u32,
-        repeatable: bool
-    }
-    Heard { silent_ms: u32, mean_ms: u32, deviation_ms: u32 }
     Snapshot { schema: u32, applied: u64, body: Vec<u8> }
     SplitMix64 { state: u64 }
     agent::Work {
@@ -42,14 +35,10 @@ fields! {
         input: agent::Payload, trace: String
     }
     agent::contract::Descriptor { name: String, capabilities: Vec<String> }
-    balancer::contract::Descriptor {
-        name: String, state_schema: u32, reads_schemas: Vec<u32>, features: Vec<String>,
-        max_batch: u32
-    }
+    balancer::contract::Descriptor { features: Vec<String>, max_batch: u32 }
     calls::Request {
         capability: String, content_type: String, body: Vec<u8>, within_ms: u32, idempotent: bool
     }
-    failure::contract::Descriptor { name: String, state_schema: u32, reads_schemas: Vec<u32> }
     http::Request {
         method: String, url: String, headers: Vec<(String, String)>, body: Vec<u8>, within_ms: u32
     }
@@ -58,10 +47,6 @@ fields! {
 }
 
 variants! {
-    Action {
-        RetryAfter { 0: u32 }, Requeue {}, Eject { 0: u32 }, Promote {}, Isolate { 0: u32 },
-        Wait { 0: u32 }, GiveUp {}
-    }
     Fault {
         Invalid { 0: String }, UnsupportedSchema { 0: u32 }, OverBudget {}, Unavailable { 0: u64 },
         Internal { 0: String }
@@ -69,7 +54,6 @@ variants! {
     Outcome { Ok {}, Error {}, Timeout {}, Refused {}, Unused {} }
     agent::Kind { Task {}, Call {} }
     agent::Payload { Inline { 0: Vec<u8> }, Blob { 0: (String, u64) } }
-    failure::Cause { Error {}, Timeout {}, Refused {}, Crashed {}, Lost {} }
     keys::Expected { Anything {}, Absent {}, Unchanged { 0: String } }
     log::Level { Debug {}, Info {}, Warn {}, Error {} }
 }
@@ -236,8 +220,7 @@ traits! {
     [Clone + Debug + Eq] Snapshot;
     [Clone + Eq + Error] Fault;
     [Copy + Debug] Columns<'static>;
-    [Copy + Debug + Eq] Action, Failure, Heard;
-    [Copy + Debug + Ord] Outcome, agent::Kind, failure::Cause, log::Level;
+    [Copy + Debug + Ord] Outcome, agent::Kind, log::Level;
     [Debug + Default] Config;
 }
 
@@ -259,11 +242,9 @@ functions! {
     fn agent::load_blob(&str, usize) -> Result<Vec<u8>, Fault>;
     fn agent::read_blob(&str, &mut dyn FnMut(&[u8])) -> Result<(), Fault>;
     fn agent::reply(Vec<u8>) -> Result<agent::Payload, Fault>;
-    fn balancer::place_of(&[Slot], Slot) -> Option<usize>;
     fn calls::call(&calls::Request) -> Result<Vec<u8>, Fault>;
     fn clock::now_ms() -> u64;
     fn clock::sleep_ms(u64) -> ();
-    fn failure::is_over(&Failure) -> bool;
     fn http::send(&http::Request) -> Result<http::Response, Fault>;
     fn keys::get(&str) -> Result<Option<keys::Entry>, Fault>;
     fn keys::put(&str, &[u8], &keys::Expected) -> Result<Option<String>, Fault>;
@@ -287,7 +268,6 @@ aliases! {
     agent::contract::Work = agent::Work;
     choices::Choices = Choices;
     config::Config = Config;
-    failure::contract::Failure = Failure;
     splitmix::SplitMix64 = SplitMix64;
     tournament::Tournament = Tournament;
 }
@@ -343,30 +323,6 @@ impl Balancer for Plugin {
     }
 }
 
-impl FailurePolicy for Plugin {
-    const NAME: &'static str = "failure";
-    const STATE_SCHEMA: u32 = 4;
-    const CONFIG_KEYS: &'static [&'static str] = &[];
-
-    fn open(_config: &Config, _seed: u64, _prior: Option<&Snapshot>) -> Result<Self, Fault> {
-        Ok(Self)
-    }
-
-    fn assess(&mut self, heard: &Heard) -> u32 {
-        heard.silent_ms
-    }
-
-    fn plan(&mut self, _failure: &Failure) -> Vec<Action> {
-        vec![Action::GiveUp]
-    }
-
-    fn succeeded(&mut self, _endpoint: u64) {}
-
-    fn save(&self) -> Vec<u8> {
-        Vec::new()
-    }
-}
-
 impl failure_handling::FailurePolicy for Plugin {
     const NAME: &'static str = "failure-handling";
     const STATE_SCHEMA: u32 = 5;
@@ -386,14 +342,9 @@ impl failure_handling::FailurePolicy for Plugin {
 }
 
 // A scope for each export, because the macros define items with the same names.
+// `export_balancer!` defines the same symbols as `export_routing!`, so the built-ins cover it.
 const _: () = {
     quorate_sdk::export_agent!(Plugin);
-};
-const _: () = {
-    quorate_sdk::export_balancer!(Plugin);
-};
-const _: () = {
-    quorate_sdk::export_failure_policy!(Plugin);
 };
 const _: () = {
     quorate_sdk::export_failure_handler!(Plugin);

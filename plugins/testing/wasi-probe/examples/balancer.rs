@@ -1,4 +1,4 @@
-//! A balancer that implements `quorate:balancer@0.2.0` directly, so that it can break the contract.
+//! A balancer that implements `quorate:balancer` directly, so that it can break the contract.
 //!
 //! By default it is a round robin with the state of the built-in `round-robin`. Work with the cost
 //! 13 makes it trap, and work with the cost 100 + N makes it pick slot N. Its configuration is a
@@ -12,7 +12,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
 use quorate_sdk::routing::contract::{
-    Descriptor, Endpoint, Guest, GuestPool, Inputs, Load, Observation, Pool, Work,
+    Decision, Descriptor, Endpoint, Guest, GuestPool, Inputs, Load, Observation, Pool, Work,
 };
 use quorate_sdk::{Fault, Slot, Snapshot};
 
@@ -39,6 +39,25 @@ impl Probe {
         if self.has("journal") {
             self.journal.borrow_mut().push(line());
         }
+    }
+
+    fn choose(&self, work: Work) -> Option<Slot> {
+        let Work { cost, labels, headers, prefix, skip, .. } = work;
+        self.record(|| format!("pick {labels:?} {headers:?} {prefix:?}"));
+        assert_ne!(cost, 13, "unlucky work");
+        if cost >= 100 || self.has("decline") {
+            return cost.checked_sub(100);
+        }
+
+        let slots = self.slots.borrow();
+        if self.has("stubborn") {
+            return slots.first().copied();
+        }
+
+        let next = self.last.get().map_or(0, |last| last + 1);
+        let picked = slots.range(next..).chain(slots.iter()).find(|slot| !skip.contains(slot))?;
+        self.last.set(Some(*picked));
+        Some(*picked)
     }
 }
 
@@ -72,6 +91,10 @@ impl GuestPool for Probe {
             metrics: self.has("metrics"),
             labels: self.values("label="),
             headers: self.values("header="),
+            attributes: Vec::new(),
+            recorded: Vec::new(),
+            prefix_fields: Vec::new(),
+            ignored_keys: Vec::new(),
             prefix_blocks: blocks.unwrap_or(0),
             block_bytes: 64,
         }
@@ -100,23 +123,8 @@ impl GuestPool for Probe {
         self.slots.borrow_mut().retain(|slot| !slots.contains(slot));
     }
 
-    fn pick(&self, work: Work) -> Option<Slot> {
-        let Work { cost, labels, headers, prefix, skip, .. } = work;
-        self.record(|| format!("pick {labels:?} {headers:?} {prefix:?}"));
-        assert_ne!(cost, 13, "unlucky work");
-        if cost >= 100 || self.has("decline") {
-            return cost.checked_sub(100);
-        }
-
-        let slots = self.slots.borrow();
-        if self.has("stubborn") {
-            return slots.first().copied();
-        }
-
-        let next = self.last.get().map_or(0, |last| last + 1);
-        let picked = slots.range(next..).chain(slots.iter()).find(|slot| !skip.contains(slot))?;
-        self.last.set(Some(*picked));
-        Some(*picked)
+    fn pick(&self, work: Work) -> Decision {
+        self.choose(work).map_or(Decision::Wait, Decision::Endpoint)
     }
 
     fn observe(&self, _ended: Vec<Observation>) {}
@@ -131,4 +139,6 @@ impl GuestPool for Probe {
     }
 }
 
-quorate_sdk::exported::routing::export_router!(Probe with_types_in quorate_sdk::exported::routing);
+quorate_sdk::exported::balancing::export_balancing!(
+    Probe with_types_in quorate_sdk::exported::balancing
+);

@@ -1,13 +1,16 @@
 //! An agent for tests, which runs the workflow that its input describes.
 
+use core::hint::black_box;
 use core::str::FromStr;
 
-use quorate_sdk::agent::{Agent, Payload, Work, load, log, reply};
+use quorate_sdk::agent::{Agent, Payload, Work, clock, keys, load, locks, log, reply};
 use quorate_sdk::workflow::journal::{self, ChildOptions, Outcome};
 use quorate_sdk::workflow::{replay, step};
 use quorate_sdk::{Fault, invalid};
 
 const CAPABILITY: &str = "flow";
+/// A test replaces these bytes in the component to get another version.
+const VERSION: &str = "edition-1";
 
 struct WorkflowProbe;
 
@@ -34,9 +37,15 @@ impl Agent for WorkflowProbe {
 
 fn run_all(script: &str, attempt: u32) -> Result<String, Fault> {
     let mut answers: Vec<String> = Vec::new();
+    let mut held = Vec::new();
     for line in script.lines() {
         let line = line.replace('$', answers.last().map_or("", String::as_str));
-        answers.extend(run(&line, attempt)?);
+        match line.split(' ').collect::<Vec<_>>()[..] {
+            ["lock", name] => held.extend(locks::acquire(name, 10_000)?),
+            ["release"] => held.iter().try_for_each(locks::Lock::release)?,
+            ["drop-locks"] => held.clear(),
+            _ => answers.extend(run(&line, attempt)?),
+        }
     }
     Ok(answers.join("\n"))
 }
@@ -50,15 +59,34 @@ fn run(line: &str, attempt: u32) -> Result<Option<String>, Fault> {
             log::write(log::Level::Info, &format!("ran {name}"));
             Ok(format!("{name}@{attempt}").into_bytes())
         })?),
+        // A worker can decode this value.
+        ["json", name] => text(&step(name, || Ok(br#""hosted""#.to_vec()))?),
         ["slow-step", name, ms] => text(&step(name, || {
             log::write(log::Level::Info, &format!("ran {name}"));
-            quorate_sdk::agent::clock::sleep_ms(number(ms)?);
+            clock::sleep_ms(number(ms)?);
             Ok(format!("{name}@{attempt}").into_bytes())
         })?),
+        // The step's service is down until the key exists.
+        ["flaky-step", name, key] => text(&step(name, || match keys::get(key)? {
+            Some(_entry) => Ok(name.into()),
+            None => Err(Fault::Internal(format!("`{key}` is down"))),
+        })?),
+        ["race", ref names @ ..] => race(names)?,
         ["big", name, bytes] => step(name, || Ok(vec![b'x'; number(bytes)?]))?.len().to_string(),
         ["begin", name] => return journal::begin_step(name).map(|_recorded| None),
         ["end", name] => {
             return journal::end_step(name, &Outcome::Failed("no".into())).map(|()| None);
+        }
+        ["finish", name] => {
+            return journal::end_step(name, &Outcome::Succeeded(Vec::new())).map(|()| None);
+        }
+        ["trap"] => panic!("the input asks for a trap"),
+        // Waits for one of the agent's keys, without a write to the journal.
+        ["await", key] => {
+            while keys::get(key)?.is_none() {
+                clock::sleep_ms(20);
+            }
+            return Ok(None);
         }
         ["key", name] => journal::key(name)?,
         ["spawn", name, ref script @ ..] => {
@@ -98,7 +126,10 @@ fn run(line: &str, attempt: u32) -> Result<Option<String>, Fault> {
         ["until", last, ref rest @ ..] if attempt < number(last)? => {
             return run(&rest.join(" "), attempt);
         }
-        ["from" | "until", ..] => return Ok(None),
+        ["edition", digit, ref rest @ ..] if black_box(VERSION).ends_with(digit) => {
+            return run(&rest.join(" "), attempt);
+        }
+        ["from" | "until" | "edition", ..] => return Ok(None),
         ["turns", count] => {
             for turn in 0..number::<u32>(count)? {
                 step(&format!("turn/{turn}"), || Ok(Vec::new()))?;
@@ -109,7 +140,7 @@ fn run(line: &str, attempt: u32) -> Result<Option<String>, Fault> {
         ["hang", name] => {
             journal::begin_step(name)?;
             loop {
-                quorate_sdk::agent::clock::sleep_ms(1_000);
+                clock::sleep_ms(1_000);
             }
         }
         ["send", task, name, value] => {
@@ -119,6 +150,24 @@ fn run(line: &str, attempt: u32) -> Result<Option<String>, Fault> {
         ["fail-until", _] => return Ok(None),
         _ => line.to_owned(),
     }))
+}
+
+/// Begins steps together, ends them in reverse order, and returns the first that has a result.
+fn race(names: &[&str]) -> Result<String, Fault> {
+    let mut ended = Vec::new();
+    let mut running = Vec::new();
+    for name in names {
+        match journal::begin_step(name)? {
+            Some(_recorded) => ended.push(*name),
+            None => running.push(*name),
+        }
+    }
+
+    while let Some(name) = running.pop() {
+        journal::end_step(name, &Outcome::Succeeded(Vec::new()))?;
+        ended.push(name);
+    }
+    Ok(ended.first().copied().unwrap_or_default().to_owned())
 }
 
 /// Spawns children that return their numbers in `width` digits, and adds up the results.

@@ -24,7 +24,7 @@ export async function answerCall({ link, handlers }, work) {
   const { id, attempt, capability, trace } = work;
   // The interface has no field for a broadcast's swarm.
   const [contentType, swarm] = work.contentType.split("; quorate-swarm=");
-  const call = { capabilities: [capability], input: toStored(work.input), content_type: contentType, trace };
+  const call = { capabilities: capability ? [capability] : [], input: toStored(work.input), content_type: contentType, trace };
 
   const job = new AbortController();
   const stopWatching = watchNotices((notice) => {

@@ -3,11 +3,12 @@
 import * as quorate from "../library/index.ts";
 import { Handlers } from "../library/worker/handlers.ts";
 import { hosting } from "../library/worker/hosting.ts";
+import { redaction } from "../library/workflow/cause.ts";
 import { Link } from "../library/worker/link.ts";
 import { containStrays } from "../library/worker/strays.ts";
 import { crash } from "../target/runtime/starlingmonkey/globals.js";
 import { NODE_MODULES } from "./modules.js";
-import { readFile } from "./sandbox.js";
+import { ask, readFile } from "./sandbox.js";
 import { addPropertyTables } from "./unicode.js";
 
 // The node renews the lease, so a blocked event loop does no harm.
@@ -31,6 +32,7 @@ export async function loadWorker() {
   });
   process.off("uncaughtException", crash);
   containStrays();
+  redaction.apply = (cause) => ask("POST", "redact", Buffer.from(cause)).text;
 
   const client = new quorate.Client({ timeoutMs: options.timeoutMs });
   const link = new Link(client, NO_STALLS, options.logger ?? console, undefined, true);

@@ -9,12 +9,15 @@ export const existsSync = () => false;
 export const join = (...parts) => parts.join("/");
 export { noFiles as parse, noFiles as readFileSync, noFiles as resolve, noFiles as statSync };
 
+// The same modules, for the default version of a worker. A hosted worker has its deployment's.
+export { noFiles as dirname, noFiles as readdirSync, noFiles as realpathSync };
+
 // node:os
 export const homedir = () => "/";
 export const hostname = () => "sandbox";
 
-// node:module, for the optional OpenTelemetry.
-export { noFiles as createRequire };
+// node:module, for the optional OpenTelemetry and the default version.
+export { noFiles as createRequire, noFiles as findSourceMap };
 
 // node:stream, to recognise a handler that returns a stream.
 export class Readable {}

@@ -7,7 +7,8 @@
 import fs from "node:fs";
 import path from "node:path";
 
-import { explain, packageOf, sandboxImports } from "./imports.mjs";
+import { ignoredFiles, INCLUDE_FILE } from "./ignored.mjs";
+import { explain, packageOf, sandboxImports, usesClient } from "./imports.mjs";
 import { lineTable } from "./lines.mjs";
 import { LOWERED, USE_OWN_HELPERS } from "./lowering.mjs";
 import { Refusal } from "./refusal.mjs";
@@ -55,6 +56,17 @@ function refuseHidden(inputs) {
   }
 }
 
+// A bundle has only imported files, so leaving one out would break it.
+function refuseIgnored(entry, inputs, files) {
+  const local = Object.keys(inputs).filter((file) => !packageOf(file) && fs.existsSync(file));
+  const ignored = ignoredFiles(entry, local.map((file) => path.resolve(file)));
+  if (ignored.length === 0) return;
+
+  files.add(path.join(path.dirname(entry), INCLUDE_FILE));
+  const wayOut = `pass secrets with \`--secret\`, and list a file that every viewer may read in ${INCLUDE_FILE}`;
+  throw new Refusal(`the worker imports ${ignored.join(", ")}, which git ignores, so it is not uploaded; ${wayOut}`);
+}
+
 async function link(esbuild, entry, exportsOf, files) {
   try {
     return await esbuild.build({
@@ -90,11 +102,15 @@ async function link(esbuild, entry, exportsOf, files) {
   }
 }
 
-/** Returns the script, its source map and the table of its lines. Adds the local files to `files`. */
+/**
+ * Returns the script, its source map, the table of its lines, and whether it uses a `Client`. Adds
+ * the local files to `files`.
+ */
 export async function bundle(esbuild, entry, exportsOf, files) {
   const { outputFiles, metafile, warnings } = await link(esbuild, entry, exportsOf, files);
   for (const warning of warnings) console.error(`warning: ${describe(warning)}`);
   refuseHidden(metafile.inputs);
+  refuseIgnored(entry, metafile.inputs, files);
 
   const { code, map } = await esbuild.transform(outputFiles[0].contents, {
     supported: LOWERED,
@@ -106,5 +122,5 @@ export async function bundle(esbuild, entry, exportsOf, files) {
 
   const properties = `${BUNDLE}.properties = ${JSON.stringify(propertyTables(outputFiles[0].text))};`;
   const script = `${code}\n${USE_OWN_HELPERS}\n${properties}\n//# sourceURL=worker.js\n`;
-  return { script, map: JSON.parse(map), lines: lineTable(JSON.parse(map)) };
+  return { script, map: JSON.parse(map), lines: lineTable(JSON.parse(map)), usesClient: usesClient(outputFiles[0].text) };
 }

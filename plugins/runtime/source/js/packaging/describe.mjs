@@ -77,7 +77,7 @@ export async function describeWorker(name, bundled, library) {
   }
 
   const capabilities = [...handlers.keys()];
-  const pausing = capabilities.filter((capability) => handlers.get(capability).pauses);
+  const { pausing, failing } = library.failureLists(handlers);
   const { queues, swarms, concurrency } = options;
-  return { entry: name, capabilities, pausing, queues, swarms, concurrency, ...profile };
+  return { entry: name, capabilities, pausing, failing, queues, swarms, concurrency, ...profile };
 }

@@ -49,7 +49,16 @@ function provided(name, exported, isRequired) {
   if (isRequired) return `module.exports = ${whole};`;
 
   const names = exported.filter((one) => one !== "default");
-  return `export default ${whole};${names.map((one) => `export const ${one} = /* @__PURE__ */ (() => ${module}.${one})();`).join("")}`;
+  const named = names.map((one) => `export const ${one} = ${ifUsed(`${module}.${one}`)};`);
+  return `export default ${ifUsed(whole)};${named.join("")}`;
+}
+
+// The bundler drops such an export if nothing imports it.
+const ifUsed = (expression) => `/* @__PURE__ */ (() => ${expression})()`;
+
+/** Whether a linked bundle has kept the library's `Client`, or the library as a whole. */
+export function usesClient(linked) {
+  return /\$modules\["quorate"\](\.Client\b|(?!\.))/.test(linked);
 }
 
 /** An esbuild plugin. `exportsOf` has the names that each module of the interpreter exports. */

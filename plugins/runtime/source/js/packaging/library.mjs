@@ -12,11 +12,14 @@ export function offline() {
 
 const NO_HTTP = { Agent: class { destroy() {} }, request: offline };
 
-/** Returns the package's exports as `quorate`, and the library's `hosting`. */
+/** Returns the package's exports as `quorate`, and the library's `hosting` and `failureLists`. */
 export async function loadLibrary(esbuild) {
   const { outputFiles } = await esbuild.build({
     stdin: {
-      contents: 'export * as quorate from "./index.ts"; export { hosting } from "./worker/hosting.ts";',
+      contents: `
+        export * as quorate from "./index.ts";
+        export { failureLists } from "./worker/handlers.ts";
+        export { hosting } from "./worker/hosting.ts";`,
       resolveDir: path.join(INTERPRETER, "library"),
     },
     bundle: true,

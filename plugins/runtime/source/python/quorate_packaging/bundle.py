@@ -12,7 +12,8 @@ from typing import Any, NoReturn
 
 from quorate_sandbox import library
 
-from . import dependencies
+from . import dependencies, ignored
+from .client_use import uses_client
 from .problems import Problem, warn
 from .sources import Sources
 
@@ -23,7 +24,7 @@ _PACKAGES = _PROJECT / "target/packages"
 def main(entry_path: str, out_path: str) -> int:
     entry = Path(entry_path).parent.resolve() / Path(entry_path).name
     out = Path(out_path).resolve()
-    sources = Sources(entry.parent)
+    sources = Sources(entry)
     out.mkdir(parents=True, exist_ok=True)
     # Standard output belongs to the CLI.
     os.dup2(2, 1)
@@ -35,15 +36,24 @@ def main(entry_path: str, out_path: str) -> int:
     except (Problem, OSError) as problem:
         print(problem, file=sys.stderr)
 
-    watched = sorted(map(str, {entry, *sources.files}))
+    watched = sorted(map(str, {entry, *sources.files, *_include_file(sources)}))
     (out / "description.json").write_text(json.dumps(description | {"watch": watched}))
     return 0 if description else 1
+
+
+def _include_file(sources: Sources) -> list[Path]:
+    """The list of ignored files to upload, if a change to it could matter."""
+    file = sources.folder / ignored.INCLUDE_FILE
+    return [file] if sources.left_out or file.exists() else []
 
 
 def _package(entry: Path, sources: Sources, app: Path) -> dict[str, Any]:
     sources.add(entry, is_needed=True)
 
     _imitate_sandbox(entry)
+    ignored.hide_modules(
+        sources.folder, lambda file: _is_visible(file, sources.folder) and sources.leaves_out(file)
+    )
     opened = _record_opened_files()
     description = _describe(entry, sources)
     for one in list(sources.imports):
@@ -54,12 +64,15 @@ def _package(entry: Path, sources: Sources, app: Path) -> dict[str, Any]:
             warn(f"{one.place}: `{one.module}` will fail when it is used: {reason}")
 
     _add_dynamic_imports(sources)
+    _report_ignored_files(set(opened), sources)
     _warn_of_missing_files(set(opened), sources)
     for file in sources.files:
         copy = app / file.relative_to(sources.folder)
         copy.parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(file, copy)
-    return {"entry": entry.name, **description}
+
+    code = [*sources.files, *_PACKAGES.rglob("*.py")]
+    return {"entry": entry.name, "uses_client": uses_client(code), **description}
 
 
 def _imitate_sandbox(entry: Path) -> None:
@@ -100,6 +113,8 @@ def _explained(folder: Path, place: str) -> Iterator[None]:
         yield
     except Problem:
         raise
+    except ignored.IgnoredModule as error:
+        raise Problem(str(error)) from None
     except BaseException as error:  # noqa: BLE001 - the user's code may raise anything
         if not (explanation := dependencies.explain(error, _PACKAGES)):
             raise Problem(describe_error(error)) from None
@@ -145,6 +160,19 @@ def _record_opened_files() -> list[Path]:
 
     sys.addaudithook(audit)
     return opened
+
+
+def _report_ignored_files(opened: set[Path], sources: Sources) -> None:
+    def names(files: set[Path]) -> str:
+        return ", ".join(str(file.relative_to(sources.folder)) for file in sorted(files))
+
+    if needed := opened & sources.left_out:
+        raise Problem(
+            f"the worker opens {names(needed)}, which git ignores, so it is not uploaded;"
+            f" {ignored.WAY_OUT}"
+        )
+    if sources.left_out:
+        warn(f"left out, because git ignores them: {names(sources.left_out)}; {ignored.WAY_OUT}")
 
 
 def _warn_of_missing_files(opened: set[Path], sources: Sources) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from .ignored import IgnoredFiles, describe_needed
 from .problems import Problem
 
 _SKIPPED_FOLDERS = {"__pycache__", "node_modules", "site-packages"}
@@ -27,9 +28,12 @@ class Import:
 
 
 class Sources:
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, entry: Path) -> None:
+        self.folder = entry.parent
         self.files: set[Path] = set()
+        # The files that would be shipped if git did not ignore them.
+        self.left_out: set[Path] = set()
+        self._ignored = IgnoredFiles(entry)
         # Those that must succeed for the worker's code to run.
         self.imports: list[Import] = []
         # Whether each parsed file is sure to be needed.
@@ -42,14 +46,26 @@ class Sources:
             file, is_needed = pending.pop()
             if file in self._parsed and self._parsed[file] >= is_needed:
                 continue
+            if self.leaves_out(file):
+                if is_needed:
+                    raise Problem(describe_needed(file.relative_to(self.folder)))
+                continue
+
             self._parsed[file] = is_needed
             self.files.add(file)
 
             if file.name == "__init__.py" and file.parent != self.folder:
                 contents = set(_package_files(file.parent)) - self.files
+                contents = {one for one in contents if not self.leaves_out(one)}
                 self.files |= contents
                 pending += [(one, False) for one in sorted(contents) if one.suffix == ".py"]
             pending += self._imported_by(file, is_needed)
+
+    def leaves_out(self, file: Path) -> bool:
+        """Returns whether git ignores a file, and remembers it if so."""
+        if file in self._ignored:
+            self.left_out.add(file)
+        return file in self.left_out
 
     def _imported_by(self, file: Path, is_needed: bool) -> Iterator[tuple[Path, bool]]:
         name = file.relative_to(self.folder)

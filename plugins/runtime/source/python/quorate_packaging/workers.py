@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from quorate import Worker
+from quorate._runner import failure_fields
 from quorate_sandbox import entry
 
 from .problems import RUN_OUTSIDE, Problem, warn
@@ -50,7 +51,7 @@ def describe(file: Path) -> dict[str, Any]:
     registration = worker._registration
     description = {
         "capabilities": list(worker._handlers),
-        "pausing": [name for name, settings in worker._settings.items() if settings.pauses],
+        **failure_fields(worker._settings),
         "concurrency": registration["slots"],
     }
     fields = ("queues", "swarms", "labels", "weight")

@@ -10,7 +10,7 @@ from functools import cached_property
 from typing import TypeVar
 
 from quorate import AsyncClient, Job, _trace
-from quorate._attempts import Attempts, Json, _log_failure
+from quorate._attempts import Attempts, Json
 from quorate._drain import Drain, TaskGate
 from quorate._execution import Execution, Executor, InProcess, Write
 from quorate._failure import Failure
@@ -149,7 +149,7 @@ class HostedAttempts(Attempts):
             await node.send_output(part)
 
         work = {
-            "capabilities": [call.capability],
+            "capabilities": [call.capability] if call.capability else [],
             "content_type": call.content_type,
             "input": call.input,
         }
@@ -171,7 +171,7 @@ class HostedAttempts(Attempts):
 
         if isinstance(outcome, Failure):
             if not outcome.deferral:
-                _log_failure(call.id, outcome)
+                self._failures.on_job_failed(call.id, outcome)
         elif len(outcome) > REPLY_BYTES_MAX:
             detail = f"the reply has {len(outcome)} bytes; the limit is {REPLY_BYTES_MAX}"
             detail += ", unless a generator streams it"

@@ -41,7 +41,10 @@ class Refused(Exception):
 class Instance:
     def __init__(self, worker: Worker) -> None:
         version = os.environ.get("QUORATE_VERSION")
-        settings = {name: replace(it, version=version) for name, it in worker._settings.items()}
+        settings = {
+            name: replace(it, version=version, steps_may_block=True)
+            for name, it in worker._settings.items()
+        }
         self.capabilities = list(worker._handlers)
         self._attempts = HostedAttempts(worker._handlers, settings)
 

@@ -25,6 +25,16 @@ async def send_output(part: bytes) -> None:
         raise QuorateError(answer.decode(errors="replace"), "invalid", response.status)
 
 
+async def redact(cause: str) -> str:
+    """Returns the description of a step's exception without the deployment's secrets."""
+    url = f"http://{_HOST}/sandbox/redact"
+    response = await transport.send("POST", url, {}, cause.encode(), Timeouts())
+    answer = (await response.read()).decode()
+    if response.status != 200:
+        raise QuorateError(answer, "internal", response.status)
+    return answer
+
+
 async def next_notice(*, after_drain: bool) -> str:
     """Waits until the node says `cancel` or `drain` about the current work."""
     target = "/sandbox/notice?after=drain" if after_drain else "/sandbox/notice"

@@ -32,7 +32,7 @@ _ITERATIONS_BEFORE_START = 32
 # Seconds between looks at the network while there is other work, since each costs host calls.
 _POLL_INTERVAL = 0.002
 _BREATH_INTERVAL = 0.02
-# Seconds without a timer or request that count as a deadlock. The engine ticks once a second.
+# Seconds without a timer or request that count as a deadlock. The engine ticks more often.
 _DEADLOCK_AFTER = 2.5
 # Seconds for which a `threading.Thread` may sit in waits while a buried thread could go on.
 _BURIED_MAX = 10.0

@@ -11,16 +11,17 @@ from contextvars import copy_context
 from typing import Any
 
 from quorate import _loops
-from quorate._workflow import dual, steps
+from quorate._workflow import causes, dual, steps
 from quorate._workflow.operations import StepPlan
 
-from . import threads
+from . import node, threads
 from .scheduler import Role, deadline_in, scheduler
 
 
 def install() -> None:
     _loops.start_thread = start_thread
     steps._on_thread = _on_thread
+    causes.redact = node.redact
 
 
 def start_thread(
