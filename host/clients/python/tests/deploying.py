@@ -1,4 +1,4 @@
-"""The base of the tests whose workers pause on failure, and are replaced by other versions."""
+"""The base of the tests whose runs pause, and whose workers are replaced by other versions."""
 
 import threading
 from unittest import mock
@@ -19,10 +19,9 @@ class Case(test_workflows.Case):
         # No handler here is busy outside a step, so a divergence needs no second of doubt.
         self.enterContext(mock.patch("quorate._workflow.scheduler._DOUBT_STRICT", 0.05))
 
-    def build(self, *, sessions=None, tasks=None, version=None, on_failure="pause", **settings):
-        worker = cluster.worker(
-            namespace=self.namespace, version=version, on_failure=on_failure, concurrency=4
-        )
+    def build(self, *, sessions=None, tasks=None, version=None, on_failure=None, **settings):
+        options = {"on_failure": on_failure} if on_failure else {}
+        worker = cluster.worker(namespace=self.namespace, version=version, concurrency=4, **options)
         self.addCleanup(worker.stop)
         for capability, handler in (sessions or {}).items():
             worker.session(capability, **settings)(handler)
@@ -49,13 +48,13 @@ class Case(test_workflows.Case):
         """Unlike `submit`, this sets no `attempts`, which would end a run instead of pausing it."""
         return self.client.submit(capability, input, heartbeat_timeout=WAIT)
 
-    def paused(self, id):
-        def is_paused():
+    def failing(self, id, step):
+        def is_failing():
             task = self.client.task(id)
             self.assertFalse(task.finished, task.error)
-            return task.run and task.run.paused and task
+            return task.run and task.run.failing and task.run.failing.step == step
 
-        return until(is_paused)
+        until(is_failing)
 
     def ended_run(self, id):
         self.ended(id)

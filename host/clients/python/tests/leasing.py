@@ -12,7 +12,7 @@ from quorate._drain import Drain
 from quorate._execution import InProcess
 from quorate._job import Handler
 from quorate._stalls import Stalls
-from quorate._workflow.settings import LEVEL_PAUSES, Settings
+from quorate._workflow.settings import Settings
 
 
 class WorkerLink(MemoryLink):
@@ -52,7 +52,6 @@ class Leasing(unittest.IsolatedAsyncioTestCase):
             "lease": {"task": "t1", "token": self.link.lease(), "term_ms": term_ms, "attempt": 1},
             "spec": {"capabilities": ["work"], "input": {"text": ""}, "content_type": "text/plain"},
             "journal": [],
-            "feature_level": LEVEL_PAUSES,
         }
         job = asyncio.create_task(
             self.attempts.run_task(grant, self.reports, lost, is_repeat=False)

@@ -1,4 +1,4 @@
-"""The responses of current and of older nodes, which a local server stands in for."""
+"""Problems and fields in the responses of a node, which a local server stands in for."""
 
 import asyncio
 import json
@@ -8,11 +8,11 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from waiting import WAIT
 
-from quorate import AsyncClient, ConflictError, QuorateError, Schedule, Task, Worker
+from quorate import AsyncClient, ConflictError, QuorateError, Worker
 
 CONFLICT = {"type": "urn:quorate:problem:conflict", "status": 409, "detail": "no"}
-REFINED = CONFLICT | {"code": "needs-upgrade"}
-LABELS = {"quorate.fairness-key": "label", "quorate.overlap": "skip"}
+REFINED = CONFLICT | {"code": "condition-failed"}
+TASK = "t0000000000000001"
 
 
 class Case(unittest.IsolatedAsyncioTestCase):
@@ -32,7 +32,7 @@ class Case(unittest.IsolatedAsyncioTestCase):
 
 class Errors(Case):
     async def answer(self, request):
-        if request.path.endswith("/watch"):
+        if request.path == "/v1/tasks:wait":
             event = f"event: problem\ndata: {json.dumps(self.problem)}\n\n"
             return web.Response(text=event, content_type="text/event-stream")
         if request.path == "/v1/tasks":
@@ -43,12 +43,12 @@ class Errors(Case):
         for detail in ("no", "no; wait"):
             self.problem = CONFLICT | {"detail": detail, "next": "wait"}
             with self.assertRaisesRegex(ConflictError, "^no; wait$"):
-                await self.client.task("t1")
+                await self.client.task(TASK)
 
     async def test_code_is_the_problems_or_else_its_kind(self):
         client = self.client
-        for self.problem, code in ((REFINED, "needs-upgrade"), (CONFLICT, "conflict")):
-            for request in (client.task("t1"), client.wait("t1"), client.submit_many("a", [1])):
+        for self.problem, code in ((REFINED, "condition-failed"), (CONFLICT, "conflict")):
+            for request in (client.task(TASK), client.wait(TASK), client.submit_many("a", [1])):
                 with self.assertRaises(QuorateError) as raised:
                     await request
                 self.assertEqual((raised.exception.kind, raised.exception.code), ("conflict", code))
@@ -93,19 +93,8 @@ class Fields(Case):
             self.results.put_nowait((await request.json())["result"])
         return web.Response(status=204)
 
-    def test_field_precedes_the_label(self):
-        task = {"id": "t1", "state": "queued", "attempts": 0}
-        specs = [{"labels": LABELS, "fairness_key": "field"}, {"labels": LABELS}, {}]
-        keys = [Task.parse(task | {"spec": spec}).fairness_key for spec in specs]
-        self.assertEqual(keys, ["field", "label", None])
-
-        schedule = dict.fromkeys(["time_zone", "fired", "last_task", "next", "last"])
-        schedule |= {"name": "a", "cron": "@daily", "paused": False, "task": specs[1]}
-        rules = [Schedule.parse(schedule | more).overlap for more in ({"overlap": "queue"}, {})]
-        self.assertEqual(rules, ["queue", "skip"])
-
-    async def test_job_has_the_field_also_in_a_child_process(self):
-        spec = {"input": {"text": ""}, "content_type": "", "labels": LABELS}
+    async def test_job_has_its_fairness_key_also_in_a_child_process(self):
+        spec = {"input": {"text": ""}, "content_type": ""}
         self.grants = [
             {
                 "lease": {"task": name, "token": 1, "term_ms": 600_000, "attempt": 1},

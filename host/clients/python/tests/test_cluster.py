@@ -134,11 +134,12 @@ class Clients(Case):
 
         def outlasts(ttl):
             expired = quorate.NotFoundError, quorate.ConflictError
+            has_noticed = False
             with suppress(*expired), client.lock("lock/a", ttl=ttl) as lock:
                 if is_held(0) and is_held(ttl + 1) and not lock.lost:
                     client.request("DELETE", f"/v1/leases/{lock.lease.id}")
-                    return until(lambda: lock.lost)
-            return False
+                    has_noticed = until(lambda: lock.lost)
+            return has_noticed
 
         self.assertTrue(any(map(outlasts, TTLS)))
 
@@ -221,14 +222,20 @@ class Workers(Case):
 
     def test_readme_workflow(self):
         source = re.search(r"```python\n(.*?)```", README.read_text(), re.DOTALL)[1]
-        setup = "from quorate import Worker\nworker = Worker()\ncharge_card = refund = str\n"
-        ship = 'worker.task("ship")(lambda job: job.text)\nworker.run()'
-        self.python("-c", setup + source + ship, QUORATE_NAMESPACE="readme")
+        setup = (
+            "from quorate import Cancelled, Worker\n"
+            "worker = Worker()\n"
+            "charge_card = lambda order, key: 'paid'\n"
+            "ship = lambda order, key: 'shipped'\n"
+            "refund = lambda key: 'refunded'\n"
+        )
+        self.python("-c", setup + source + "worker.run()", QUORATE_NAMESPACE="readme")
 
         client = self.enterContext(Client(namespace="readme", timeout=WAIT))
-        order = client.submit("order", {"items": ["book", "pen"]})
-        client.signal(order, "approval")
-        self.assertEqual(client.result(order, timeout=WAIT).text, "done")
+        for answer, result in [("yes", "shipped"), ("no", "refunded")]:
+            order = client.submit("order", {"item": "book"})
+            client.signal(order, "approval", answer)
+            self.assertEqual(client.result(order, timeout=WAIT).text, result)
 
     def test_tasks_calls_and_broadcasts(self):
         client, echo = self.client, f"{self.name}.echo"
@@ -241,9 +248,10 @@ class Workers(Case):
         for data in (b"", "é".encode(), b"\xff\x00", os.urandom(65537), os.urandom(900_000)):
             self.assertEqual(self.result(self.submit("echo", data)).data, data)
             self.assertEqual(client.call(echo, data, timeout=WAIT).data, data)
-        gathered = client.broadcast(self.name, "all", replies=True, timeout=WAIT)
+        gathered = client.broadcast(self.name, "all", capability=echo, replies=True, timeout=WAIT)
         self.assertEqual([reply.result.text for reply in gathered.replies], ["all"])
-        self.assertEqual(client.broadcast(self.name, "news", timeout=WAIT).delivered, 1)
+        sent = client.broadcast(self.name, "news", capability=echo, timeout=WAIT)
+        self.assertEqual(sent.delivered, 1)
         until(lambda: self.key("heard").text == "news")
 
         async def many():

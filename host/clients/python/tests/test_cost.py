@@ -59,7 +59,7 @@ class Cost(Leasing):
     async def test_workflow_of_three_steps(self):
         # The two timers are shared by all leases: the engine's tick, and the first renewal.
         counts = await self.cost_of(3)
-        self.assert_at_most(counts, tasks=8, futures=4, callbacks=26, promises=1, timers=2)
+        self.assert_at_most(counts, tasks=8, futures=4, callbacks=28, promises=1, timers=2)
 
     async def test_each_further_step(self):
         counts = await self.cost_of(4) - await self.cost_of(3)

@@ -3,7 +3,6 @@
 tests/manual runs the rest of the page.
 """
 
-import json
 import os
 import re
 import signal
@@ -14,7 +13,7 @@ import unittest
 from contextlib import suppress
 from pathlib import Path
 
-from waiting import WAIT, until
+from waiting import WAIT
 
 GUIDE = Path(__file__).resolve().parents[4] / "docs/guides/council.md"
 
@@ -54,11 +53,6 @@ class CouncilGuide(unittest.TestCase):
             command, cwd=self.home, env=self.env, capture_output=True, text=True, check=False
         )
 
-    def is_feature_level_raised(self) -> bool:
-        shown = self.shell("quorate cluster feature-level show --output json")
-        nodes = json.loads(shown.stdout)["nodes"] if shown.returncode == 0 else []
-        return bool(nodes) and all(node["feature_level"] == node["knows_level"] for node in nodes)
-
     def test_certificates_members_and_pins(self) -> None:
         start_cluster, *commands = own_blocks()
         self.assertTrue(commands)
@@ -67,7 +61,6 @@ class CouncilGuide(unittest.TestCase):
         self.addCleanup(dev.wait, WAIT)
         self.addCleanup(dev.terminate)
         self.assertIn("urls", dev.stdout.readline())
-        until(self.is_feature_level_raised)
 
         certificate = "quorate decide budget 1200\nquorate bft get 1 --out 1.cert --chain chain\n"
         ended = self.shell(certificate + "".join(commands))

@@ -35,6 +35,25 @@ class Sources(unittest.TestCase):
         self.assertEqual(self.token(file=self.file).value, "from-file")
         self.assertEqual(self.token("argument", self.file).value, "argument")
 
+    def test_file_may_start_with_a_byte_order_mark(self):
+        self.file.write_text("marked\r\n", "utf-8-sig")
+        self.assertEqual(self.token(file=self.file).value, "marked")
+
+    def test_file_in_utf16_is_refused_with_the_cause(self):
+        token = self.token(file=self.file)
+        for encoding in ("utf-16-le", "utf-16-be"):
+            self.file.write_text("token", encoding)
+            self.assertRaisesRegex(QuorateError, "control character", self.token, file=self.file)
+
+            self.file.write_text("\ufefftoken", encoding)
+            self.assertRaisesRegex(QuorateError, "not UTF-8", self.token, file=self.file)
+
+        # A running client keeps its token, and names the cause once a node refuses that.
+        error = QuorateError("refused", "unauthorized")
+        token.on_refused(token.value, error)
+        self.assertEqual(token.value, "from-file")
+        self.assertIn(f"{self.file}: the file is not UTF-8", str(error))
+
     def test_wait_for_a_new_file_ends(self):
         token = self.token(file=self.file)
         token.on_accepted()

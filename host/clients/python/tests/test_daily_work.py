@@ -189,8 +189,10 @@ class Gossip(Case):
     def test_siblings_are_merged_with_the_clock(self):
         client = self.client
         self.assertIsNone(client.gossip_get("cart/a"))
+        old = client.gossip_put("cart/a", "bread").clock
         self.assertEqual(client.gossip_put("cart/a", "milk").siblings, 1)
-        self.assertEqual(client.gossip_put("cart/a", b"\xff"), quorate.GossipWritten(2, None))
+        written = client.gossip_put("cart/a", b"\xff", clock=old)
+        self.assertEqual(written, quorate.GossipWritten(2, None))
         entry = client.gossip_get("cart/a")
         self.assertCountEqual([value.data for value in entry.values], [b"milk", b"\xff"])
         client.gossip_put("cart/a", ["both"], clock=entry.clock, ttl=timedelta(hours=1))

@@ -18,7 +18,7 @@ from quorate._values import from_inline
 from quorate._workflow.engine import Engine
 from quorate._workflow.journal import AttemptEnded, Journal
 from quorate._workflow.run import Run
-from quorate._workflow.settings import LEVEL_PAUSES, Settings
+from quorate._workflow.settings import Settings
 
 # An empty package stands in for `quorate`, whose `__init__` exports the HTTP client too.
 IMPORT_THE_ENGINE = """
@@ -59,7 +59,7 @@ class InMemory(unittest.IsolatedAsyncioTestCase):
         """Does a worker's part, and returns the outcome and the events that go with it."""
         token = self.link.lease()
         journal = Journal("t1", token, lambda: self.engine, release=lambda: run.close())
-        run = Run(journal, Settings(is_replay=token > 1, feature_level=LEVEL_PAUSES))
+        run = Run(journal, Settings(is_replay=token > 1))
         job = Job(b"", "t1", "order", "text/plain", token, None, token, _run=run)
 
         with closing(run):

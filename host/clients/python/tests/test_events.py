@@ -180,7 +180,7 @@ class Events(Case):
                 case "large step":
                     job.step("model", lambda: [job.emit("x" * 65_534) for _ in range(16)])
 
-        self.serve(chat)
+        self.serve(chat, on_failure="fail")
         for how in ("not JSON", "large event", "large step"):
             with self.subTest(how):
                 id = self.submit("chat", how)

@@ -10,7 +10,7 @@ from aiohttp import web
 from test_merging import Case
 from waiting import WAIT
 
-from quorate import ConflictError, QuorateError, Stored, _numbering
+from quorate import ConflictError, Stored, _numbering
 from quorate._transport import Transport
 from quorate.testing import LocalCluster
 
@@ -60,7 +60,7 @@ class Numbers(Case):
         request.refuse("unavailable")
         self.assertEqual(await self.finish(held), [last[0], "1", "1"])
 
-    async def test_sequence_ends_with_a_fork_a_pause_or_a_refusal(self):
+    async def test_sequence_ends_with_a_fork_or_a_pause(self):
         await self.finish(self.put())
         clients = {(await self.finish(self.put()))[0]}
         for event in (mock.patch("os.getpid"), mock.patch.object(_numbering, "_IDLE_MAX", 0)):
@@ -68,12 +68,6 @@ class Numbers(Case):
                 self.assertIsNone(await self.finish(self.put()))
             clients.add((await self.finish(self.put()))[0])
         self.assertEqual(len(clients), 3)
-
-        refused = self.put()
-        (await self.next()).refuse("invalid")
-        with self.assertRaises(QuorateError):
-            await refused
-        self.assertIsNone(await self.finish(self.put()))
 
     async def test_resumed_snapshot_starts_another_sequence(self):
         await self.finish(self.put())

@@ -28,7 +28,7 @@ class Options(unittest.TestCase):
 
     def test_wrong_duration_names_its_option(self):
         client, job = self.client, Job(b"", "id", "a", "", 1, None)
-        for wrong in ("soon", math.nan, datetime.now(UTC)):
+        for wrong in ("soon", "25", False, True, math.nan, datetime.now(UTC)):
             for name in DURATIONS:
                 self.assert_named(client.submit, "a", **{name: wrong})
             for method in (client.wait, client.result, client.call, client.stream, client.lock):
@@ -72,7 +72,7 @@ class Options(unittest.TestCase):
             self.assert_named(method, "a", timeout=math.inf)
 
     def test_time_must_be_a_datetime(self):
-        for wrong in (3600, timedelta(hours=1), "2100-01-01T00:00:00Z"):
+        for wrong in (0, False, "", 3600, timedelta(hours=1), "2100-01-01T00:00:00Z"):
             self.assert_named(self.client.submit, "a", deadline=wrong)
             self.assert_named(self.client.submit, "a", not_before=wrong)
 
@@ -83,6 +83,7 @@ class Options(unittest.TestCase):
             self.assert_named(client.tasks, labels=wrong)
         for wrong in ("text", b"bytes", {"a": 1}, 5):
             self.assert_named(client.submit_many, "a", inputs=wrong)
+        self.assert_named(client.submit, "a", fields=[])
         self.assert_named(client.submit, capability=print)
         self.assert_named(client.submit, "a", attempts="3")
         self.assert_named(client.tasks, limit=-1)

@@ -8,7 +8,6 @@ from deploying import FEW_ATTEMPTS, Case, cluster
 from waiting import until
 
 from quorate import FailingStep, PermanentError, QuorateError, StepFailed, Worker
-from quorate._transport import Transport
 
 
 def setUpModule():
@@ -25,24 +24,12 @@ class Options(Case):
         with self.assertRaisesRegex(QuorateError, "on_failure"):
             Worker().task("flow", on_failure="retry")
 
-    def test_older_cluster_stops_the_worker(self):
-        send = Transport.json
-
-        async def older(transport, method, path, *rest, **options):
-            path = path.replace("tasks:cancelling", "tasks:unknown")
-            return await send(transport, method, path, *rest, **options)
-
-        self.enterContext(mock.patch.object(Transport, "json", older))
-        with self.assertRaisesRegex(QuorateError, "on_failure.* needs feature level 27"):
-            self.flow(print)
-        self.assertEqual(self.client.agents(), [])
-
     def test_handler_overrides_its_worker(self):
         def twice(job):
             job.step("name", int)
             job.step("name", int)
 
-        worker = self.build(tasks={"pausing": twice}, version="v1")
+        worker = self.build(tasks={"pausing": twice}, version="v1", on_failure="pause")
         worker.task("failing", on_failure="fail")(twice)
         cluster.start(worker)
 
@@ -135,7 +122,7 @@ class Outages(Case):
         async def good(job):
             await job.step("work", work)
 
-        self.flow(lambda job: job.step("$invalid", int), "v1")
+        self.flow(lambda job: job.step("$invalid", int), "v1", on_failure="pause")
         ids = [self.begin() for _ in range(6)]
         until(lambda: len(list(self.client.tasks(paused=True))) == 6)
         self.client.set_quota("one", running=1)

@@ -2,12 +2,10 @@
 
 import os
 import unittest
-from unittest import mock
 
 from waiting import WAIT
 
 from quorate import GraphTask, NotFoundError, QuorateError, QuotaUsage, Stored
-from quorate._transport import Transport
 from quorate.testing import LocalCluster
 
 cluster = LocalCluster(timeout=WAIT)
@@ -56,13 +54,6 @@ class FairnessKeys(Case):
         keys = [self.client.result(id, timeout=WAIT).json() for id in ids]
         self.assertEqual(keys, [["a"], ["b"], [None]])
 
-    def test_unset_fields_are_not_sent_because_older_nodes_reject_them(self):
-        with mock.patch.object(Transport, "json", autospec=True, side_effect=Transport.json) as spy:
-            self.client.submit("work")
-            self.client.add_schedule("plain", "@daily", "work")
-        task, schedule = (call.args[4] for call in spy.call_args_list)
-        self.assertFalse({"fairness_key", "overlap"} & {*task, *schedule, *schedule["task"]})
-
 
 class Quotas(Case):
     def test_quota_is_set_replaced_and_removed(self):
@@ -106,11 +97,9 @@ class Quotas(Case):
         quota = client.quota("caps")
         self.assertEqual((quota.stored, quota.usage.stored), (None, None))
 
-    def test_empty_caps_are_not_sent_because_older_nodes_reject_them(self):
-        with mock.patch.object(Transport, "command", autospec=True) as spy:
-            self.client.set_quota("a", running=1)
-            self.client.set_quota("a", running=1, stored=Stored())
-        self.assertEqual(["stored" in call.args[3] for call in spy.call_args_list], [False, False])
+    def test_empty_caps_are_no_caps(self):
+        self.client.set_quota("a", queue="q", running=1, stored=Stored())
+        self.assertIsNone(self.client.quota("a").stored)
 
     def test_invalid_definition_is_explained(self):
         set_quota = self.client.set_quota

@@ -1,4 +1,4 @@
-"""Programs of release 184f9774 that rely on more than the names and signatures."""
+"""Behaviour that programs rely on beyond the names and signatures."""
 
 import io
 import json
@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 
 from waiting import WAIT
 
-from quorate import Job, PermanentError, QuorateError, Worker
+from quorate import Job, PermanentError, QuorateError
 from quorate.testing import LocalCluster
 
 cluster = LocalCluster(timeout=WAIT)
@@ -41,13 +41,6 @@ def setUpModule():
     unittest.enterModuleContext(cluster)
 
 
-class Scalar:
-    """Stands for an array or a tensor of one element."""
-
-    def __float__(self):
-        return 2.0
-
-
 class Moment:
     """Stands for the type of a date library."""
 
@@ -71,43 +64,21 @@ class LooseTypes(Case):
     def record(self, **options):
         return self.client.task(self.client.submit("nobody", **options)).record
 
-    def assert_logged(self, logged, *options):
-        self.assertEqual([line.split("`")[1] for line in logged.output], list(options))
-
-    def test_duration_may_be_anything_that_converts_to_a_number(self):
-        with self.assertLogs("quorate", "WARNING") as logged:
-            for _ in range(2):
-                spec = self.record(delay=False, backoff=True, run_timeout=Scalar())["spec"]
-            Worker(drain_timeout="25")
-
-        self.assertNotIn("not_before", spec)
-        self.assertEqual((spec["retry"]["backoff_ms"], spec["timeouts"]), (1000, {"run_ms": 2000}))
-        self.assert_logged(logged, "backoff", "run_timeout", "delay", "drain_timeout")
-
     def test_delay_may_round_to_zero(self):
         self.assertNotIn("not_before", self.record(delay=-0.0001)["spec"])
-
-    def test_false_value_leaves_an_option_out(self):
-        with self.assertLogs("quorate", "WARNING") as logged:
-            spec = self.record(not_before=0, deadline="", fields=[])["spec"]
-
-        self.assertEqual(spec.keys() & {"not_before", "deadline"}, set())
-        self.assert_logged(logged, "not_before", "deadline", "fields")
 
     def test_time_may_come_from_a_date_library(self):
         self.assertEqual(self.record(deadline=Moment())["spec"]["deadline"], 4_102_444_800_000_000)
 
     def test_timeout_of_none_is_that_of_the_client(self):
         self.serve(lambda job: job.text)
-        with self.assertLogs("quorate", "WARNING") as logged:
+        with self.assertNoLogs("quorate", "WARNING"):
             client = cluster.client(namespace=self.namespace, timeout=None)
             self.assertEqual(client.call("work", "a", timeout=WAIT).text, "a")
             self.assertEqual(self.client.call("work", "b", timeout=None).text, "b")
-        self.assert_logged(logged, "timeout")
 
     def test_blob_may_be_a_file(self):
-        with self.assertLogs("quorate", "WARNING"):
-            digest = self.client.put_blob(io.BytesIO(b"content"))
+        digest = self.client.put_blob(io.BytesIO(b"content"))
         self.assertEqual(self.client.get_blob(digest), b"content")
 
 

@@ -18,8 +18,7 @@ from quorate.testing import LocalCluster
 
 cluster = LocalCluster(timeout=WAIT)
 
-# The answer of a node that is too old to take metrics.
-NO_ROUTE = {"type": "urn:quorate:problem:not-found", "status": 404, "detail": "no such route"}
+REFUSAL = {"type": "urn:quorate:problem:invalid", "status": 400, "detail": "bad metrics"}
 
 
 def setUpModule():
@@ -152,7 +151,7 @@ class Workers(Case):
                 self.assertFalse({"labels", "weight"} & {*await request.json()})
             if request.path.endswith("/metrics"):
                 refused.append(request)
-                return web.json_response(NO_ROUTE, status=404)
+                return web.json_response(REFUSAL, status=400)
 
         server, url = await self.proxy(refuse)
         worker = self.worker(labels={}, metrics=lambda: {"n": 1}, url=[url, cluster.url])
@@ -167,7 +166,7 @@ class Workers(Case):
                 await server.close()
                 await asyncio.to_thread(self.reported, {"n": 1})
 
-        self.assertEqual(sum("no such route" in line for line in logs.output), 1)
+        self.assertEqual(sum("bad metrics" in line for line in logs.output), 1)
 
     def test_bad_settings_fail_at_once(self):
         for options, message in [

@@ -61,13 +61,14 @@ class ListCase(Case):
         return lambda: list(bodies)
 
     def reads(self) -> list[Any]:
-        """Records the `last` of each read of the state from now on, and each fetched blob."""
+        """Records each read from now on: its `last`, or that it is of a companion or a blob."""
         reads: list[Any] = []
         read_state = HttpLink.read_state
         get_blob = HttpLink.get_blob
 
         def record_read(link: HttpLink, task: str, query: dict[str, Any]) -> Any:
-            reads.append(query.get("last"))
+            is_companion = (query.get("key") or "").startswith("$types/")
+            reads.append("types" if is_companion else query.get("last"))
             return read_state(link, task, query)
 
         def record_blob(link: HttpLink, sha256: str) -> Any:
@@ -93,7 +94,8 @@ class Appends(ListCase):
         self.assertEqual(self.result(chat.send("a")).json(), [["log"], [{"text": "a"}]])
         both = [{"text": "a"}, {"text": "b"}]
         self.assertEqual(self.result(chat.send("b")).json(), [["log"], both])
-        self.assertEqual((chat.state("log"), self.ran), (both, [[Message("a")], [Message("b")]]))
+        self.assertEqual(chat.state("log"), [Message("a"), Message("b")])
+        self.assertEqual(self.ran, [[Message("a")], [Message("b")]])
 
     def test_any_json_value_is_one_item(self) -> None:
         items = [None, [], [1, [2]], "],[", "é\ud800", {"a": []}, 10**30, "x" * 100_000, 0]
@@ -149,16 +151,27 @@ class Appends(ListCase):
         bodies = self.bodies()
         item = "x" * 1000
         self.turn(chat, ["append", "log", item], ["save"])
-        self.assertTrue(2000 < sum(map(len, bodies())) < 10_000, bodies())
+        self.assertTrue(1000 < sum(map(len, bodies())) < 10_000, bodies())
         self.assertTrue(chat.state("log") == [*HISTORY, item])
 
-    def test_turn_without_items_sends_no_append_field(self) -> None:
-        chat = self.chat(edit)
-        bodies = self.bodies()
-        self.turn(chat, ["set", "log", [1]], ["save"], ["set", "other", 1])
+    def test_saving_after_each_of_100_items_of_8_kb_sends_about_1_mb(self) -> None:
+        items = [f"{number:04}" * 2000 for number in range(100)]
 
-        sent = b"".join(bodies())
-        self.assertEqual((sent.count(b'"state"') >= 2, b'"append"' in sent), (True, False))
+        def add(job: Job, is_set: bool) -> None:
+            if is_set:
+                job.state.set("log", [])
+            for item in items:
+                job.state.append("log", item)
+                job.state.save()
+
+        chat = self.chat(add)
+        bodies = self.bodies()
+        for is_set in (False, True):
+            before = sum(map(len, bodies()))
+            self.result(chat.send(is_set))
+            sent = sum(map(len, bodies())) - before
+            self.assertTrue(800_000 < sent < 1_200_000, sent)
+            self.assertTrue(chat.state("log") == items)
 
     def test_many_appends_take_linear_time(self) -> None:
         count = 50_000
@@ -220,17 +233,6 @@ class Appends(ListCase):
         self.client.retry(turn)
         self.result(turn)
         self.assertEqual(chat.state("log"), ["a", "unsaved", "b", "unsaved"])
-
-    def test_older_cluster_cannot_append_but_reads_the_last_items(self) -> None:
-        self.enterContext(mock.patch("quorate._workflow.settings.LEVEL_PAUSES", 1000))
-        chat = self.chat(edit, on_failure="fail")
-        self.turn(chat, ["set", "log", HISTORY])
-        failed = self.ended(chat.send([["append", "log", 1]], attempts=1))
-        self.assertIn("`job.state.append` needs feature level 27", failed.error)
-
-        reads = self.reads()
-        self.assertEqual(self.turn(chat, ["last", "log", 1]), [HISTORY[-1:]])
-        self.assertEqual(reads, [None, "blob"])
 
 
 class Refusals(ListCase):
@@ -295,7 +297,7 @@ class LastItems(ListCase):
         calls = [["last", "log", 0], ["last", "log", 2], ["append", "log", "a"], ["last", "log", 2]]
         seen = self.turn(chat, *calls, ["last", "log", 1], ["last", "none", 1], ["get", "none"])
         self.assertEqual(seen, [[], HISTORY[-2:], [HISTORY[-1], "a"], ["a"], "absent", None])
-        self.assertEqual(reads, [0, 2, 1])
+        self.assertEqual(reads, ["types", 0, 2, "types", 1])
 
     def test_value_at_hand_needs_no_request(self) -> None:
         chat = self.chat(edit)
@@ -307,7 +309,7 @@ class LastItems(ListCase):
         self.turn(chat, ["set", "log", HISTORY])
         seen = self.turn(chat, ["last", "log", 1], ["get", "log"], ["last", "log", 5])
         self.assertTrue(seen == [HISTORY[-1:], HISTORY, HISTORY[-5:]])
-        self.assertEqual(reads, [1, None, "blob"])
+        self.assertEqual(reads, ["types", 1, None, "blob"])
 
     def test_handler_catches_the_same_error_whether_or_not_it_has_to_fetch(self) -> None:
         def read(job: Job, size: int) -> None:

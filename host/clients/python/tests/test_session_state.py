@@ -32,7 +32,7 @@ class State(Case):
         self.assertEqual(self.result(chat.send(True)).json(), [["draft", "items"], 1, 0])
         self.assertEqual(self.result(chat.send(False)).json(), [["items", "null"], "gone", None])
         self.assertEqual(self.ran, [chat.state("items", returns=list[Message])] * 2)
-        self.assertEqual(chat.state(), {"items": [{"text": "é\ud800"}], "null": None})
+        self.assertEqual(chat.state(), {"items": [Message("é\ud800")], "null": None})
 
     def test_simple_turn_needs_no_request_of_its_own(self):
         chat = self.session(append)
@@ -84,7 +84,7 @@ class State(Case):
                     for number in range(4096):
                         job.state.set(str(number), 1)
 
-        chat = self.session(misuse)
+        chat = self.session(misuse, on_failure="fail")
         for how in ("raise", "in a step", "long key", "not JSON", "other type", "many keys"):
             with self.subTest(how):
                 self.assert_fails_at_once(chat.send(how))
@@ -92,7 +92,7 @@ class State(Case):
 
     def test_refused_completion_fails_the_turn(self):
         self.enterContext(mock.patch("quorate._effects._VALUE_BYTES_MAX", 1 << 20))
-        chat = self.session(append)
+        chat = self.session(append, on_failure="fail")
         self.assert_fails_at_once(chat.send("x" * 100_000))
         self.assertEqual(chat.state(), {})
 

@@ -49,8 +49,8 @@ async def append(job, item):
 
 
 class Case(test_workflows.Case):
-    def worker(self, *handlers, concurrency=2):
-        worker = cluster.worker(namespace=self.namespace, concurrency=concurrency)
+    def worker(self, *handlers, concurrency=2, **options):
+        worker = cluster.worker(namespace=self.namespace, concurrency=concurrency, **options)
         self.addCleanup(worker.stop)
         for handler in handlers:
             worker.session(handler)
@@ -99,7 +99,7 @@ class Chats(Case):
 
         reply = {"text": "ok", "needs_approval": True}
         self.assertEqual(self.result(turn).json(), reply)
-        self.assertEqual(chat.state("history"), [{"text": "hi"}, reply])
+        self.assertEqual(chat.state("history"), [Message(text="hi"), Reply(**reply)])
 
         second = chat.send(Message(text="bye"))
         seen = []
@@ -191,7 +191,7 @@ class Chats(Case):
         first = chat.send("first")
         second = chat.send("second")
         until(lambda: self.ran)
-        self.client.cancel(first)
+        self.client.cancel(first, grace=0)
 
         self.result(second)
         self.assertEqual(self.ran, ["first", "stopped", "second", "stopped"])
@@ -335,7 +335,7 @@ class Sends(Case):
         async def notify(job, session):
             await job.send("note", "append", session)
 
-        chat = self.session(notify)
+        chat = self.session(notify, on_failure="fail")
         for session in (None, "x" * 257, "a\nb"):
             self.assert_fails_at_once(chat.send(session))
 
@@ -360,7 +360,8 @@ class Management(Case):
 
         self.assertRaises(ConflictError, chat.delete)
         chat.delete(force=True)
-        self.assertEqual(self.ended(second).state, "cancelled")
+        for removed in (turn, second):
+            self.assertRaises(NotFoundError, self.client.task, removed)
         self.assertEqual(list(self.client.sessions()), [])
 
     def test_offset_of_a_deleted_session_has_expired(self):
@@ -376,17 +377,18 @@ class Management(Case):
 
 class NamesAndDurations(test_workflows.Case):
     def test_deleting_a_session_never_deletes_another(self):
-        names = [".", "..", "/.", "/..", "//.", "./", "a/..", "%2F.", "a?b#c"]
+        names = [".", "..", "//.", "./", "a/..", "%2F.", "a?b#c"]
         for name in names:
             self.client.session("chat", name).send()
 
-        for name in reversed(names.copy()):
+        for name in ("/.", "/.."):
             session = self.client.session("chat", name)
-            if name in ("/.", "/.."):
-                self.assertRaises(QuorateError, session.delete, force=True)
-            else:
-                session.delete(force=True)
-                names.remove(name)
+            self.assertRaises(QuorateError, session.send)
+            self.assertRaises(QuorateError, session.delete, force=True)
+
+        for name in reversed(names.copy()):
+            self.client.session("chat", name).delete(force=True)
+            names.remove(name)
             self.assertCountEqual([one.name for one in self.client.sessions()], names)
 
     def test_durations_may_be_text(self):

@@ -4,12 +4,10 @@ import asyncio
 import itertools
 import unittest
 from contextlib import suppress
-from unittest import mock
 
 from deploying import Case, cluster
-from waiting import until
 
-from quorate import QuorateError, StepFailed
+from quorate import StepFailed
 from quorate._workflow import event_notes
 from quorate._workflow.events import EventLog
 
@@ -27,54 +25,42 @@ class SkippedWaits(Case):
 
         return chat
 
-    def deny_after_a_deploy(self):
-        session = self.chat(self.refunds(10), on_failure="fail")
+    def deny_after_a_deploy(self, **options):
+        session = self.chat(self.refunds(10), "v1", **options)
         turn = session.send(50)
         self.suspended(turn, "approve")
         [problem] = self.build(sessions={"chat": self.refunds(100)}).check_replay()
         self.assertRegex(problem.reason, "'pay' in its past.*'approve'")
 
-        self.chat(self.refunds(100), on_failure="fail")
+        self.chat(self.refunds(100), "v2", **options)
         session.signal("approve", "no")
         return turn
 
-    def test_denied_refund_is_not_paid_even_without_the_option(self):
+    def test_denied_refund_is_not_paid(self):
         turn = self.deny_after_a_deploy()
         self.assertIn("without asking for the signal 'approve'", self.paused(turn).error)
         self.assertEqual(len(self.build(sessions={"chat": self.refunds(100)}).check_replay()), 1)
 
-        self.chat(self.refunds(10), on_failure="fail")
-        self.client.retry(turn)
+        self.chat(self.refunds(10), "v1")
         self.assertEqual((self.result(turn).text, self.ran), ("denied", []))
 
-    def test_older_cluster_defers_the_run_and_cannot_save(self):
-        self.enterContext(mock.patch("quorate._workflow.settings.LEVEL_PAUSES", 1000))
-        turn = self.deny_after_a_deploy()
-        until(lambda: self.client.task(turn).state == "retrying")
-        self.assertEqual(self.client.task(turn).record["failures"], 0)
-        self.assertEqual((list(self.client.tasks(paused=True)), self.ran), ([], []))
+    def test_denied_refund_of_a_handler_that_never_pauses_is_a_dead_letter(self):
+        turn = self.deny_after_a_deploy(on_failure="fail")
+        self.assertEqual((self.ended(turn).state, self.ran), ("dead-letter", []))
 
-        def saves(job, message):
-            with self.assertRaises(QuorateError) as raised:
-                job.state.save()
-            return raised.exception.kind
-
-        self.deploy(sessions={"saves": saves}, on_failure="fail")
-        self.assertEqual(self.result(self.client.session("saves", "a").send()).text, "unsupported")
-
-    def test_skipped_sleep_counts_only_with_the_option(self):
+    def test_skipped_sleep_counts_unless_the_handler_is_not_strict(self):
         def flow(job):
             if job.attempt == 1:
                 job.sleep("cool-off", 60)
             return job.step("send", self.note, job.capability)
 
         worker = self.build(tasks={"pausing": flow})
-        worker.task("strict", strict=True, on_failure="fail")(flow)
+        worker.task("lenient", strict=False)(flow)
         cluster.start(worker)
-        pausing, strict = self.begin("pausing"), self.begin("strict")
+        pausing, lenient = self.begin("pausing"), self.begin("lenient")
         self.skip_time(60)
         self.assertIn("without asking for the sleep 'cool-off'", self.paused(pausing).error)
-        self.assertEqual((self.result(strict).text, self.ran), ("strict", ["strict"]))
+        self.assertEqual((self.result(lenient).text, self.ran), ("lenient", ["lenient"]))
 
     def test_waits_that_an_unchanged_program_leaves_behind_are_not_skipped(self):
         async def flow(job):
@@ -131,7 +117,7 @@ class ChangedEvents(Case):
         events = self.events_across(["greeting", "question"], ["question"])
         self.assertEqual(events, ["greeting", "question", "middle", "end"])
 
-    def test_check_compares_counts_if_the_worker_had_no_version(self):
+    def test_check_compares_the_events_of_a_worker_with_the_default_version(self):
         self.flow(self.emitting("question"))
         self.suspended(self.begin(), "first")
         self.assertEqual(self.problems("question"), [])
@@ -165,7 +151,7 @@ class Alignment(unittest.TestCase):
 
         log = EventLog()
         log.expect_replay()
-        log.use_notes(version)
+        log.version = version
         log.on_stored_count(len(stored.split()) if count is None else count)
         log.on_loaded(event_notes.encode(0, parse(stored), "v1"))
         for place, data in parse(emitted):

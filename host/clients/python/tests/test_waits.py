@@ -61,6 +61,8 @@ class SharedWaits(Case):
         return request
 
     async def test_ten_thousand_waits_take_one_request(self):
+        # A busy machine can delay so large a response as a proxy that buffers would.
+        self.enterContext(mock.patch.object(_wait_lanes, "_GREETING_WAIT", WAIT))
         callers = asyncio.gather(*map(self.result, IDS))
         self.assertEqual((await self.complete()).body, {"ids": IDS, "wait_ms": 30_000})
         self.assertEqual([result.text for result in await callers], IDS)
@@ -131,19 +133,20 @@ class SharedWaits(Case):
         await asyncio.wait([sending], timeout=WAIT)
         self.assertEqual(self.client._waits._lanes, {})
 
-    async def test_older_node_is_asked_once_for_each_new_route(self):
-        for is_first in (True, False):
-            caller = asyncio.create_task(self.client.run("work", key=IDS[0]))
-            if is_first:
-                (await self.next()).refuse("invalid")
-            (submission := await self.next()).accept()
-            self.assertNotIn("wait_ms", submission.http.query)
+    async def test_other_spelling_of_an_id_joins_the_shared_request(self):
+        caller = self.result(IDS[10].upper())
+        (read := await self.next()).answer(record(IDS[10]) | {"state": "queued"})
+        self.assertEqual(read.http.path, f"/v1/tasks/{IDS[10].upper()}")
 
-            if is_first:
-                (await self.next()).answer("no such route", 404)
-            stream(watch := await self.next(), ("task", record(IDS[0])))
-            self.assertEqual(watch.http.path, f"/v1/tasks/{IDS[0]}/watch")
-            self.assertEqual((await caller).text, IDS[0])
+        self.assertEqual((await self.complete()).body["ids"], [IDS[10]])
+        self.assertEqual((await caller).text, IDS[10])
+
+    async def test_refused_request_fails_each_of_its_waits(self):
+        callers = [self.result(id) for id in IDS[:2]]
+        (await self.next()).refuse("invalid")
+
+        errors = await asyncio.gather(*callers, return_exceptions=True)
+        self.assertEqual([error.kind for error in errors], ["invalid", "invalid"])
 
     async def test_held_submission_is_repeated_with_its_key(self):
         caller = asyncio.create_task(self.client.run("work"))
@@ -193,7 +196,7 @@ class BufferingProxy(Case):
         await third
 
     async def test_long_requests_are_tried_again_later(self) -> None:
-        self.enterContext(mock.patch("quorate._feature._RETRY_AFTER", 0))
+        self.enterContext(mock.patch.object(_wait_lanes, "_BUFFERED_PERIOD", 0))
         callers = self.wait(*IDS[:2])
         await self.send_headers()
 
@@ -248,6 +251,6 @@ class RealCluster(unittest.IsolatedAsyncioTestCase):
         self.assertEqual([(it.id, it.state) for it in tasks], [(id, "cancelled") for id in ids])
         self.assertIsInstance(missing, NotFoundError)
         self.assertEqual(malformed.kind, "invalid")
-        others = ["/v1/tasks", "/v1/tasks:cancel", "/v1/tasks/malformed/watch"]
+        others = ["/v1/tasks", "/v1/tasks:cancel", "/v1/tasks/malformed"]
         waited = [one.path for one in self.sent if one.path not in others]
         self.assertEqual(waited, ["/v1/tasks:wait"])

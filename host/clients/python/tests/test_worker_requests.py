@@ -10,7 +10,7 @@ from test_merging import Case, problem
 from test_waits import stream
 from waiting import WAIT
 
-from quorate import ConflictError, _push
+from quorate import ConflictError
 from quorate._attempts import Attempts
 from quorate._journal_writes import WriteQueue
 from quorate._push import PushPeriod, Receiver
@@ -98,24 +98,19 @@ class SharedExchanges(Case):
         with self.assertRaises(ConflictError):
             await callers
 
-    async def test_older_node_is_asked_once(self):
-        for is_first in (True, False):
-            callers = await self.write_and_complete()
-            if is_first:
-                (await self.next()).refuse("invalid")
+    async def test_items_of_a_refused_exchange_take_their_own_routes(self):
+        callers = await self.write_and_complete()
+        (await self.next()).refuse("invalid")
 
-            singles = {one.http.path: one for one in [await self.next(), await self.next()]}
-            singles["/v1/tasks/t1/journal"].answer(WRITTEN)
-            singles["/v1/tasks/t2/complete"].answer(None, 204)
-            self.assertEqual(await callers, [WRITTEN, None])
+        singles = {one.http.path: one for one in [await self.next(), await self.next()]}
+        singles["/v1/tasks/t1/journal"].answer(WRITTEN)
+        singles["/v1/tasks/t2/complete"].answer(None, 204)
+        self.assertEqual(await callers, [WRITTEN, None])
 
 
 class RealCluster(test_workflows.Case):
     def test_lone_workflow_takes_five_requests(self):
         self.enterContext(mock.patch("quorate._tasks._SUBMISSION_HOLD", 60))
-        received = self.enterContext(
-            mock.patch.object(_push, "_work_or_end", wraps=_push._work_or_end)
-        )
 
         def steps(job):
             return [job.step(f"step/{number}", int, number) for number in range(3)]
@@ -124,9 +119,6 @@ class RealCluster(test_workflows.Case):
         sent = spy_on_requests(self)
         result = self.client.run("steps", heartbeat_timeout=WAIT)
         self.assertEqual(result.json(), [0, 1, 2])
-        # The patch also sees the pushed responses of other workers in this process.
-        own = [call.args for call in received.call_args_list if "steps" in str(call.args)]
-        self.assertEqual(own[0][0], "work")
 
         # The number of exchanges and renewals depends on the time that has passed.
         routes = [f"{one.method} {one.path.rpartition('/')[2]}" for one in sent]

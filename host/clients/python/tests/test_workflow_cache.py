@@ -66,7 +66,7 @@ class LongJournals(Case):
         id = self.start(stepping)
         for step in ("step/5", "step/15"):
             self.suspended(id, "go")
-            self.client.cancel(id)
+            self.client.cancel(id, grace=0)
             self.client.retry(id, from_step=step)
         self.wake(id, "go")
         self.assertEqual(self.result(id).json(), [1] * 5 + [2] * 10 + [3] * (STEPS - 15))
@@ -95,7 +95,7 @@ class LongJournals(Case):
         # A child that has compensated cannot be retried, so the parent's retry removes its entry.
         self.client.cancel(first, grace=WAIT)
         self.ended(first)
-        self.client.cancel(id)
+        self.client.cancel(id, grace=0)
         self.client.retry(id)
         self.client.signal(id, "go")
         self.assertEqual(self.result(id).text, "respawned")

@@ -22,27 +22,27 @@ class Divergence(Case):
         self.wake(id, "go")
         return self.ended(id)
 
-    def test_default_is_a_warning(self):
-        task = self.wake_renamed()
+    def test_handler_that_is_not_strict_gets_a_warning(self):
+        task = self.wake_renamed(strict=False)
         self.assertEqual((task.state, self.ran), ("completed", ["charge", "bill"]))
         warning = "began 'bill' without asking for the recorded 'charge'"
         self.assertIn(warning, self.journal(task.id)["$diverged"].value.json())
 
-    def test_strict_stops_before_the_new_step(self):
-        task = self.wake_renamed(strict=True)
+    def test_handler_that_never_pauses_fails_before_the_new_step(self):
+        task = self.wake_renamed(on_failure="fail")
         self.assertEqual((task.state, task.attempts, self.ran), ("dead-letter", 2, ["charge"]))
         self.assertRegex(task.error.splitlines()[0], "'bill'.*'charge'.*job.patched")
 
-    def test_strict_stops_a_handler_that_ends_early(self):
+    def test_handler_that_ends_early_pauses(self):
         def shortened(job):
             if job.attempt == 1:
                 job.step("charge", int)
                 job.signal("go")
 
-        self.serve(shortened, strict=True)
+        self.serve(shortened)
         id = self.submit("shortened")
         self.wake(id, "go")
-        self.assertIn("ended without asking for the recorded 'charge'", self.ended(id).error)
+        self.assertIn("ended without asking for the recorded 'charge'", self.paused(id).error)
 
 
 class Answers(Case):
@@ -81,7 +81,7 @@ class Answers(Case):
         self.wake(id, "approve")
         for _ in range(2):
             self.suspended(id, "close")
-            self.client.cancel(id)
+            self.client.cancel(id, grace=0)
             self.note("deploy")
             self.client.retry(id, from_step="quote")
         self.suspended(id, "close")

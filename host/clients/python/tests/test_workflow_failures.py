@@ -18,6 +18,7 @@ from quorate import (
     StepFailed,
 )
 from quorate._transport import Transport
+from quorate._workflow import causes
 
 
 def setUpModule():
@@ -48,6 +49,48 @@ class Failures(Case):
         self.result(id)
         facts = "pay", "ValueError: declined", "ValueError"
         self.assertEqual(self.ran, ["declined", facts, facts])
+
+    def test_redacted_step_failure_is_the_same_in_every_replay(self):
+        class Refused(Exception):
+            def __init__(self, key):
+                self.key = key
+
+            def __str__(self):
+                return f"bad key sk-123 of {len(self.key)} bytes"
+
+        async def redact(cause):
+            return cause.replace("sk-123", "[redacted]")
+
+        def note(error):
+            cause = error.__cause__
+            self.note((error.message, isinstance(cause, Refused), str(cause), cause.key))
+
+        def refuse():
+            raise Refused("sk-123")
+
+        async def awaiting(job):
+            try:
+                await job.step("pay", refuse)
+            except StepFailed as error:
+                note(error)
+            await job.signal("go")
+
+        def blocking(job):
+            try:
+                job.step("pay", refuse)
+            except StepFailed as error:
+                note(error)
+            job.signal("go")
+
+        self.enterContext(mock.patch.object(causes, "redact", redact))
+        for handler in (awaiting, blocking):
+            id = self.start(handler)
+            self.suspended(id, "go")
+            self.client.signal(id, "go")
+            self.result(id)
+
+        message = "bad key [redacted] of 6 bytes"
+        self.assertEqual(self.ran, [(f"Refused: {message}", True, message, "[redacted]")] * 4)
 
     def test_retry_continues_at_the_failed_step(self):
         errors = [RetryLater(0), ValueError("once"), PermanentError("broken")]
@@ -121,8 +164,8 @@ class Failures(Case):
             job.step("first", int)
             job.step("a", int)
 
-        task = self.ended(self.start(foreign))
-        self.assertEqual((task.state, task.attempts), ("dead-letter", 1))
+        task = self.paused(self.start(foreign))
+        self.assertEqual(task.attempts, 1)
         self.assertRegex(task.error, "recorded result of the step 'a' is not JSON")
 
     def test_retry_repeats_only_the_uncaught_child(self):
@@ -154,7 +197,7 @@ class Failures(Case):
     def test_bad_use_is_a_permanent_error(self):
         cases = {
             "'a' is used twice": lambda job: [job.step("a", int), job.sleep("a", 1)],
-            "'a' failed: .* the set at": lambda job: job.step("a", set),
+            "'a' failed: its result cannot be stored": lambda job: job.step("a", object),
             "'a' is invalid: the set at": lambda job: job.spawn("a", "shout", set()),
             "does not start with": lambda job: job.step("$a", int),
             "1 to 256 bytes": lambda job: job.signal("a" * 257),
@@ -171,7 +214,7 @@ class Failures(Case):
         def misuse(job):
             return cases[job.text](job)
 
-        self.serve(misuse)
+        self.serve(misuse, on_failure="fail")
         for message in cases:
             with self.subTest(message):
                 task = self.ended(self.submit("misuse", message))
@@ -248,7 +291,7 @@ class Cancelling(Case):
 
         def doomed(job):
             try:
-                job.step("cancel", self.client.cancel, job.id)
+                job.step("cancel", lambda: self.client.cancel(job.id, grace=0))
                 job.step("next", self.note, "next")
             finally:
                 unwound.set()

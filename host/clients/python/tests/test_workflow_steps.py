@@ -71,9 +71,9 @@ class Values(Case):
         seen = self.seen_by_both_attempts(lambda: receipts, returns=list[Receipt])
         self.assertEqual(seen, receipts)
 
-    def test_value_without_a_type_is_json_in_every_attempt(self):
+    def test_value_without_a_type_is_equal_in_every_attempt(self):
         seen = self.seen_by_both_attempts(lambda: Receipt(Decimal(1), NOON))
-        self.assertEqual(seen, {"amount": "1", "at": NOON.isoformat()})
+        self.assertEqual(seen, Receipt(Decimal(1), NOON))
 
     def test_unusable_result_is_not_a_failed_step(self):
         cases = {
@@ -92,9 +92,8 @@ class Values(Case):
         for message in cases:
             with self.subTest(message):
                 self.ran.clear()
-                task = self.ended(self.submit("charging", message))
-                self.assertEqual(self.ran, ["charge"])
-                self.assertEqual((task.state, task.attempts), ("dead-letter", 1))
+                task = self.paused(self.submit("charging", message))
+                self.assertEqual((task.attempts, self.ran), (1, ["charge"]))
                 self.assertRegex(task.error, f"^PermanentError: .*{message}")
 
     def test_input_that_does_not_parse_fails_once(self):
@@ -256,8 +255,7 @@ class CleanUps(Case):
 
     def test_failure_before_a_clean_up_says_how_to_retry(self):
         id = self.start_upload(OSError("down"))
-        task = self.ended(id)
-        self.assertEqual(task.state, "dead-letter")
+        task = self.paused(id)
         self.assertRegex(task.error.splitlines()[0], "OSError: down .* retry ID --from upload`")
 
         self.client.retry(id, from_step="upload")
@@ -266,7 +264,7 @@ class CleanUps(Case):
 
     def test_retry_from_an_unknown_step_changes_nothing(self):
         id = self.start_upload(OSError("down"))
-        self.ended(id)
+        before = self.paused(id)
         with self.assertRaisesRegex(QuorateError, "no step `uplaod`"):
             self.client.retry(id, from_step="uplaod")
-        self.assertEqual(self.client.task(id).state, "dead-letter")
+        self.assertEqual(self.client.task(id), before)

@@ -147,7 +147,7 @@ class Mixes(Case):
             self.assertRegex(self.client.task(id).error, "'a' failed: OSError: a .* --from a")
             self.assertCountEqual(self.ran, "aabb")
 
-    def test_started_step_that_failed_is_not_repeated_by_a_wake_up(self):
+    def test_started_step_whose_failure_is_unseen_is_repeated_by_a_wake_up(self):
         async def starting(job):
             started = job.start.step("step", self.fails, OSError("down"))
             await job.signal("go")
@@ -157,7 +157,7 @@ class Mixes(Case):
         for id in self.each(starting):
             self.wake(id, "go")
             self.result(id)
-            self.assertEqual(self.ran, ["down"])
+            self.assertEqual(self.ran, ["down", "down"])
 
     def test_started_step_is_retried_while_the_handler_waits_for_something_else(self):
         def ask(id):

@@ -82,6 +82,14 @@ class Case(unittest.TestCase):
 
         return until(is_suspended)
 
+    def paused(self, id):
+        def is_paused():
+            task = self.client.task(id)
+            self.assertFalse(task.finished, task.error)
+            return task.run and task.run.paused and task
+
+        return until(is_paused)
+
     def wake(self, id, signal):
         """Sends a signal once the task has suspended for it, which forces a replay."""
         self.suspended(id, signal)
@@ -148,6 +156,12 @@ class Orders(Case):
         roots, everything = self.client.tasks(roots=True), self.client.tasks()
         self.assertEqual((len(list(roots)), len(list(everything))), (2, 6))
 
+        first, second = self.client.tasks(roots=True)
+        self.client.remove(first.id)
+        self.assertEqual(len(list(self.client.tasks())), 3)
+        self.client.remove(second.id, tree=False)
+        self.assertEqual(len(list(self.client.tasks())), 2)
+
     def test_order_without_approval_is_refunded(self):
         for id in self.serve_orders(timeout=0.05, cool_off=3600):
             self.assertEqual(self.result(id).json(), ["refunded", {"charged": ["a", "b"]}])
@@ -173,7 +187,8 @@ class Replay(Case):
             await job.signal("go")
             return values
 
-        id = self.start(changing)
+        self.serve(changing, strict=False)
+        id = self.submit("changing")
         self.suspended(id, "go")
         self.client.signal(id, "go")
         self.assertEqual(self.result(id).json(), [["b", 1], ["c", 2], ["a", 1]])
@@ -252,7 +267,7 @@ class Replay(Case):
 
     def test_only_detached_children_outlive_the_parent(self):
         def parent(job):
-            job.spawn("attached", "nobody")
+            job.first([job.spawn("attached", "nobody"), job.start.sleep("enough", 0)])
             job.spawn("detached", "nobody", detached=True, labels={"kind": "audit"})
 
         id = self.start(parent)
@@ -288,7 +303,8 @@ class Replay(Case):
 
         async def steps(job):
             await together.wait()
-            job.spawn("child", "nobody", fields={"unknown": 1} if job.text == "0" else {})
+            fields = {"unknown": 1} if job.text == "0" else {}
+            job.spawn("child", "nobody", detached=True, fields=fields)
             return await job.step("step", str, job.text)
 
         self.enterContext(mock.patch.object(Transport, "json", spy))
@@ -297,7 +313,7 @@ class Replay(Case):
         self.assertEqual([path for path in paths if "journal" in path], [])
         bad, *good = [self.submit("steps", n) for n in range(8)]
         self.assertEqual([self.result(id).json() for id in good], list(range(1, 8)))
-        self.assertRegex(self.ended(bad).error, "^PermanentError: .*unknown")
+        self.assertRegex(self.paused(bad).error, "^PermanentError: .*unknown")
         self.assertIn("/v1/tasks:journal", paths)
 
 

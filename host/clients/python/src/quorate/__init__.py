@@ -3,14 +3,7 @@
 ## Values of the wrong type
 
 A value that has no JSON form, such as `NaN` or a set, is an error. An option of the wrong type is an
-error that names the option. These only get a warning:
-
-- A duration that `float()` accepts, such as `False` or `"25"`, is that number of seconds.
-- `timeout=None` of a call is the client's timeout, and that of a client is 30 seconds.
-- A false `not_before`, `deadline` or `fields`, such as `0`, is ignored.
-- A file in `put_blob` stands for its content.
-
-Each warning appears once, in the logger `quorate`.
+error that names the option. That includes a duration of `False` or `"25"`, and `deadline=0`.
 """
 
 from ._agents import Agent
@@ -20,7 +13,9 @@ from ._errors import (
     Cancelled,
     ChildFailed,
     ConflictError,
+    LockLostError,
     NotFoundError,
+    OutputRestartedError,
     PermanentError,
     QuorateError,
     StepFailed,
@@ -89,8 +84,10 @@ __all__ = [
     "Lease",
     "Listing",
     "Lock",
+    "LockLostError",
     "NotFoundError",
     "OutputChunk",
+    "OutputRestartedError",
     "Payload",
     "PermanentError",
     "Progress",

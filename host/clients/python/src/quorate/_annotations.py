@@ -19,6 +19,12 @@ def is_pydantic(cls: object) -> bool:
     return isinstance(cls, type) and hasattr(cls, "__pydantic_serializer__")
 
 
+def is_secret(cls: type) -> bool:
+    """Recognizes pydantic's `SecretStr` and its relatives."""
+    is_of_pydantic = any(base.__module__ == "pydantic.types" for base in cls.__mro__)
+    return is_of_pydantic and hasattr(cls, "get_secret_value")
+
+
 def messages_adapter(cls: object) -> Any:
     """Returns Pydantic AI's adapter for lists of messages, if `cls` is one of its messages.
 
@@ -70,7 +76,7 @@ def _annotated_type(function: Any, name: str, owner: type | None) -> tuple[Any, 
     if name not in annotations:
         return Any, {}
 
-    local_types = _closure_types(function)
+    local_types = closure_types(function)
     if owner is not None:
         local_types.setdefault(owner.__name__, owner)
 
@@ -80,7 +86,10 @@ def _annotated_type(function: Any, name: str, owner: type | None) -> tuple[Any, 
     return _substitute(annotation, {Self: owner or Any}), local_types
 
 
-def _closure_types(function: Any) -> LocalTypes:
+def closure_types(function: Any) -> LocalTypes:
+    if not inspect.isfunction(function):
+        return {}
+
     found = {}
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         # A variable that has no value yet raises ValueError.

@@ -12,9 +12,10 @@ from . import _trace
 from ._blobs import load_or_defer
 from ._client import AsyncClient
 from ._drain import Drain
-from ._errors import Cancelled, ConflictError, QuorateError
+from ._errors import ConflictError, PermanentError, QuorateError
 from ._execution import Executor, Outcome
 from ._failure import Failure
+from ._failure_log import FailureLog
 from ._http_link import HttpLink, needing_space
 from ._job import Job
 from ._output import REPLY_BYTES_MAX, Output, ProgressSender
@@ -26,7 +27,7 @@ from ._running_turns import RunningTurns
 from ._slots import NoSlot, Slots
 from ._stalls import Stalls
 from ._turn import SessionId, Turn
-from ._values import INLINE_BYTES_MAX, fairness_key_of, from_inline, to_inline
+from ._values import INLINE_BYTES_MAX, from_inline, to_inline
 from ._workflow.engine import Engine
 from ._workflow.journal import Journal
 from ._workflow.link import NoSpace
@@ -41,8 +42,6 @@ log = logging.getLogger("quorate")
 
 # Seconds for which a failure's report or a suspension waits for the output that preceded it.
 _FLUSH_WAIT = 2.0
-# Seconds for which a run is deferred in place of a pause, below feature level 27.
-_PAUSE_DELAY = 30.0
 # The tasks whose deferrals are counted. Beyond that, the oldest starts again with a short delay.
 _DEFERRED_MAX = 16_384
 
@@ -63,6 +62,7 @@ class Attempts:
         self._drain = drain
         self._deferrals: dict[str, int] = {}
         self._turns = RunningTurns()
+        self._failures = FailureLog()
         # The jobs of calls that only have their reply left to send.
         self.replying: set[asyncio.Task[object]] = set()
         self.task_slots, self.call_slots = Slots("task", slots), Slots("call", slots)
@@ -129,7 +129,9 @@ class Attempts:
         journal = Journal(
             id, token, lambda: engine, lost, flush_reports, settings.entries, settings.deferrals
         )
-        gate = self._drain.add_task(capability or "", spec)
+        gate = self._drain.add_task(
+            capability or "", spec, partial(self._failures.on_step_failed, id)
+        )
         run = Run(journal, settings, gate)
         renewal = self._renewals.start(id, token, term, gate, lost)
         try:
@@ -146,7 +148,7 @@ class Attempts:
                         traceparent=_trace.of_task(spec.get("trace", ""), id, token),
                         token=token,
                         labels=spec.get("labels", {}),
-                        _fairness_key=fairness_key_of(spec),
+                        _fairness_key=spec.get("fairness_key"),
                         _report=progress.report,
                         _run=run,
                         _polls_as_cancelling=self.link.cancels.is_cancelling,
@@ -156,15 +158,13 @@ class Attempts:
                 outcome = await self._complete(reports, renewal, result, run)
                 if outcome is None:
                     return True
-            if _pauses(outcome, settings):
-                if settings.has_level_27 and await _pause(post, id, outcome):
-                    return True
-                log.warning("deferring task %s, which cannot pause: %s", id, outcome.summary)
-                outcome = replace(outcome, deferral=(_PAUSE_DELAY, outcome.summary))
+            if _pauses(outcome, run) and await _pause(post, id, outcome):
+                self._failures.on_paused(id, outcome)
+                return True
             if outcome.deferral:
                 self._count_deferral(id, settings.deferrals + 1)
             if not (outcome.deferral and await _defer(post, *outcome.deferral)):
-                _log_failure(id, outcome)
+                self._failures.on_job_failed(id, outcome)
                 fail = partial(reports.fail, id, token, outcome.reason, outcome.retry)
                 await renewal.report(self.persist(f"send {path}/fail", fail))
             return True
@@ -206,9 +206,9 @@ class Attempts:
             await renewal.report(self.persist(action, lambda: within_size_limit(send())))
         except RetryLater as deferral:
             return Failure.of(deferral)
+        except ConflictError:
+            raise
         except QuorateError as error:
-            if isinstance(error, ConflictError) and error.code != "needs-upgrade":
-                raise
             # Every further attempt would have the same effects.
             is_final = effects is not None and error.status in (400, 413)
             return replace(Failure.of(error), retry=not is_final)
@@ -223,7 +223,6 @@ class Attempts:
             is_replay=grant["lease"]["attempt"] > 1,
             run_timeout=None if run_ms is None else run_ms / 1000,
             turn=Turn(grant["lease"]["task"], session, grant.get("state")) if session else None,
-            feature_level=grant.get("feature_level", 0),
             is_repeat=is_repeat,
             deferrals=self._deferrals.pop(grant["lease"]["task"], 0),
             # A node that lags may lack the steps of the earlier job, which would then run again.
@@ -231,12 +230,23 @@ class Attempts:
         )
 
     def _capability_of(self, work: Json) -> str | None:
-        # Any agent may get a task that names no capability.
-        wanted = work.get("capabilities") or self._executors
+        wanted = work.get("capabilities")
+        if not wanted:
+            # Any agent may get such work, and must not guess which of its handlers was meant.
+            return next(iter(self._executors)) if len(self._executors) == 1 else None
+
         for name in wanted:
             if name in self._executors:
                 return str(name)
         return None
+
+    def _no_handler(self, work: Json) -> Exception:
+        if wanted := work.get("capabilities"):
+            return LookupError(f"this worker has no handler for {wanted}")
+        return PermanentError(
+            "the job names no capability, and this worker has several handlers;"
+            f" name one of {', '.join(sorted(self._executors))}"
+        )
 
     async def _upload(self, action: str, id: str, run: Run, put: Callable[..., Awaitable[T]]) -> T:
         """Raises `RetryLater` if there is no space for a value that a replay would produce again."""
@@ -309,7 +319,7 @@ class Attempts:
             job.add_done_callback(self.replying.discard)
         if isinstance(outcome, Failure):
             if not (outcome.deferral and call["reply"] and await _defer(post, *outcome.deferral)):
-                _log_failure(id, outcome)
+                self._failures.on_job_failed(id, outcome)
                 if call["reply"]:
                     await post("reply", error=outcome.summary, retry=outcome.retry)
         elif call["reply"]:
@@ -326,12 +336,7 @@ class Attempts:
         if len(rest) > REPLY_BYTES_MAX:  # a proxy may refuse it before a node can
             detail = f"the reply has {len(rest)} bytes; the limit is {REPLY_BYTES_MAX}"
             raise QuorateError(f"{detail}, unless a generator streams it", "too-large")
-        try:
-            await self._post(f"{path}/reply", {"result": to_inline(rest)}, offset=offset)
-        except QuorateError as error:
-            if offset != 0 or error.kind != "invalid":
-                raise
-            await self._reply(path, rest, None)  # the node is too old to stream
+        await self._post(f"{path}/reply", {"result": to_inline(rest)}, offset=offset)
 
     async def _execute(
         self,
@@ -343,7 +348,7 @@ class Attempts:
         **facts: Any,
     ) -> Outcome:
         if capability is None:
-            return Failure.of(LookupError(f"this worker has no handler for {work['capabilities']}"))
+            return Failure.of(self._no_handler(work))
 
         await slots.acquire(patient=patient)
         try:
@@ -380,39 +385,30 @@ class Attempts:
         return await self.persist("fetch an input", load)
 
 
-def _pauses(failure: Failure, settings: Settings) -> bool:
+def _pauses(failure: Failure, run: Run) -> bool:
     is_abandoned = not (failure.retry or failure.ends_run)
-    return failure.pauses_run or (settings.pauses and is_abandoned)
+    return failure.pauses_run or (is_abandoned and run.pauses)
 
 
 async def _pause(post: Callable[..., Awaitable[None]], id: str, failure: Failure) -> bool:
     """Returns whether the node has taken the report. Raises if the lease has ended."""
+    fields = {"until_retry": True} if failure.until_retry else {}
     try:
-        await post("pause", reason=failure.reason)
+        await post("pause", reason=failure.reason, **fields)
+    except ConflictError:
+        raise
     except QuorateError as error:
-        if isinstance(error, ConflictError) and error.code != "needs-upgrade":
-            raise
+        # The ledger refuses to pause a task whose results are compared among nodes.
         log.warning("cannot pause task %s: %s", id, error)
         return False
-
-    _log_failure(id, failure)
     return True
 
 
 async def _defer(post: Callable[..., Awaitable[None]], delay: float, reason: str) -> bool:
-    """Returns whether the node has taken the job back, which an old cluster cannot do."""
+    """Returns whether the node has taken the job back."""
     try:
         await post("defer", delay_ms=round(delay * 1000), reason=reason)
     except QuorateError as error:
         log.info("cannot defer a job: %s", error)
         return False
     return True
-
-
-def _log_failure(id: str, failure: Failure) -> None:
-    if isinstance(failure.error, Cancelled):
-        log.info("job %s ended: %s", id, failure.error)
-    elif failure.error is None:
-        log.warning("job %s failed: %s", id, failure.details)
-    else:
-        log.warning("job %s failed", id, exc_info=failure.error)

@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iter
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
 from typing import Concatenate, ParamSpec, Self, TypeVar
 
-from . import _background
+from . import _background, _lease
 from ._client import AsyncClient
 from ._durations import Duration
 from ._events import Event
@@ -237,11 +237,12 @@ class Client:
         """Holds a lock during a `with` block. Waits for it for at most `timeout`.
 
         Waiters get the lock in order of arrival, however long they wait, and also across a
-        failover.
+        failover. If the lock was lost, the block raises `LockLostError` when it ends. In a workflow,
+        hold a lock inside one step: a step, child or wait under a lock pauses the run.
         """
-        return self._hold(self._client.lock(name, ttl=ttl, timeout=timeout))
+        return self._lock(name, ttl, timeout)
 
-    # These two are methods so that a watch or a lock keeps its client from being closed.
+    # These are methods so that a watch or a lock keeps its client from being closed.
 
     def _iterate(self, items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
         # The event loop closes `items` when it is dropped.
@@ -255,3 +256,9 @@ class Client:
             yield value
         finally:
             _background.run(manager.__aexit__(None, None, None))
+
+    @contextmanager
+    def _lock(self, name: str, ttl: Duration, timeout: Duration | None) -> Iterator[Lock]:
+        acquiring = _lease.acquire(self._client._http, name, ttl, timeout)
+        with self._hold(acquiring) as held, _lease.guarding(name, held, None):
+            yield held

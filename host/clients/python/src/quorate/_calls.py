@@ -57,7 +57,6 @@ class Calls(Connection):
         """
         routing = call_query(key, routing_key, labels, cost)
         options = self._call(capability, input, timeout, idempotent, routing)
-        options["query"]["stream"] = True
         return AsyncStream(self._chunks(options))
 
     def _call(
@@ -76,11 +75,6 @@ class Calls(Connection):
     async def _chunks(self, options: dict[str, Any]) -> AsyncGenerator[bytes, None]:
         response = await self._http.open_call(**options)
         try:
-            if response.content_type != _sse.CONTENT_TYPE:
-                # An older node marks a cut reply only by omitting HTTP's final chunk.
-                async for chunk in response.content.iter_any():
-                    yield chunk
-                return
             async for event in _sse.split(response.content):
                 match _sse.parse(event, _reply_event):
                     case "done":

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
@@ -106,9 +107,10 @@ def _addresses(context: dict[str, Any]) -> list[str]:
 
 
 def normalize(url: str, has_ca: bool) -> str:
+    """A URL without a scheme is HTTPS, except on loopback without a CA."""
     url = url.strip().rstrip("/")
     if "://" not in url:
-        url = ("https://" if has_ca else "http://") + url
+        url = ("http://" if _is_loopback(url) and not has_ca else "https://") + url
     try:
         parts = urlsplit(url)
         if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0:
@@ -116,6 +118,14 @@ def normalize(url: str, has_ca: bool) -> str:
     except ValueError:
         pass
     raise QuorateError(f"invalid node URL {url!r}; write it like https://node-1:7400", "config")
+
+
+def _is_loopback(address: str) -> bool:
+    try:
+        host = urlsplit(f"//{address}").hostname or ""
+        return host == "localhost" or ip_address(host.removeprefix("::ffff:")).is_loopback
+    except ValueError:
+        return False
 
 
 def _context() -> tuple[dict[str, Any], Path | None]:

@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import Any, Self, TypeVar
 
 from . import _config
-from ._durations import Duration, seconds_or, warn_of_type
+from ._durations import Duration, seconds_or
 from ._transport import Transport, segment
 from ._values import INLINE_BYTES_MAX, from_inline, from_json, shaped, to_inline, without_none
 
@@ -60,12 +60,19 @@ class Connection:
         return await self._http.any_json(method, path, body, query=query, once=once)
 
     async def put_blob(self, data: bytes) -> str:
-        """Stores a blob, and returns its SHA-256."""
+        """Stores bytes or the content of a file as a blob, and returns its SHA-256.
+
+        The blob is in the client's namespace.
+        """
         if hasattr(data, "read"):
             # A retry has to send the same bytes again.
-            warn_of_type("data", "bytes", data, "its content")
             data = data.read()
-        return await self._upload(data)
+
+        # A token may lack `default`. Without a name, the upload is in the token's own namespaces.
+        is_named = self._http.namespace != "default"
+        return await self._upload(
+            data, query={"namespace": self._http.namespace} if is_named else None
+        )
 
     async def _upload(self, data: bytes, **options: Any) -> str:
         parse = from_json(lambda stored: str(shaped(stored, sha256=str)["sha256"]))

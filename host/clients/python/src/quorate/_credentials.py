@@ -1,6 +1,5 @@
 """The token and the CA certificates, which are read again so that a program outlives them."""
 
-import codecs
 import logging
 import os
 import re
@@ -45,11 +44,12 @@ class Credential(Generic[T]):
 
         def read() -> T:
             try:
-                data = file.read_bytes()
-                is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-                return parse(data.decode("utf-16" if is_utf16 else "utf-8-sig"))
+                return parse(file.read_text("utf-8-sig"))
+            except UnicodeDecodeError:
+                cause = "the file is not UTF-8; save it in that encoding"
             except (OSError, ValueError, QuorateError) as error:
-                raise QuorateError(f"cannot read the {what} in {file}: {error}", "config") from None
+                cause = str(error)
+            raise QuorateError(f"cannot read the {what} in {file}: {cause}", "config")
 
         value = read()
         # A pipe can be read only once.
@@ -66,14 +66,15 @@ class Credential(Generic[T]):
 
     def on_refused(self, used: T | None, error: QuorateError) -> None:
         """Makes the error transient if another value has arrived, or may arrive soon."""
-        self._reread()
+        unreadable = self._reread()
         if self.value != used:
             error._awaits_credentials = True
             return
         if not self._file:
             return
 
-        error.args = (f"{error} (using {self._file})",)
+        source = unreadable or f"using {self._file}"
+        error.args = (f"{error} ({source})",)
         if not self._was_accepted:
             return
 
@@ -83,12 +84,16 @@ class Credential(Generic[T]):
             log.warning("waiting up to %d s for a new file: %s", _GRACE, error)
         error._awaits_credentials = time.monotonic() - since < _GRACE
 
-    def _reread(self) -> None:
+    def _reread(self) -> QuorateError | None:
+        """Keeps the value if its source is unreadable, and returns the cause."""
         self._read_at = time.monotonic()
-        if self._read:
-            # A file that is being replaced may be missing, empty or incomplete.
-            with suppress(QuorateError):
+        try:
+            if self._read:
                 self.value = self._read()
+        except QuorateError as error:
+            # A file that is being replaced may be missing, empty or incomplete.
+            return error
+        return None
 
 
 def parse_token(text: str) -> str:

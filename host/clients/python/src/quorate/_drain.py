@@ -3,12 +3,14 @@
 import asyncio
 import logging
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
 from ._agents import Agent
 from ._client import AsyncClient
 from ._errors import QuorateError
+from ._failure import Failure
 
 Json = dict[str, Any]
 
@@ -50,8 +52,10 @@ class Drain:
     def begin(self) -> None:
         self._started = time.monotonic()
 
-    def add_task(self, capability: str, spec: Json) -> "TaskGate":
-        gate = TaskGate(self, capability, spec)
+    def add_task(
+        self, capability: str, spec: Json, log_step_failure: Callable[[str, Failure], None]
+    ) -> "TaskGate":
+        gate = TaskGate(self, capability, spec, log_step_failure)
         self._gates.add(gate)
         return gate
 
@@ -95,6 +99,7 @@ class TaskGate:
     drain: Drain
     capability: str
     spec: Json
+    log_step_failure: Callable[[str, Failure], None]
     has_steps: bool = False
     has_successor: bool = False
     result_waits_until: float = 0
@@ -102,6 +107,9 @@ class TaskGate:
 
     def on_step(self, seconds: float) -> None:
         self.drain.on_step(self.capability, seconds)
+
+    def on_step_failed(self, step: str, failure: Failure) -> None:
+        self.log_step_failure(step, failure)
 
     def on_result_waiting(self, is_waiting: bool) -> None:
         self.result_waits_until = time.monotonic() + _SILENCE_MAX if is_waiting else 0

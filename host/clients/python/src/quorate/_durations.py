@@ -1,9 +1,7 @@
 """Checks and converts the durations and times that options take."""
 
-import logging
 import math
 import re
-from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from fractions import Fraction
@@ -36,25 +34,9 @@ _UNITS = {
 }
 _PART = re.compile(r"([0-9][0-9_]*(?:\.[0-9_]*)?|\.[0-9][0-9_]*)\s*([^\W\d_]+)\s*")
 
-log = logging.getLogger("quorate")
-
-# The options and types that have had their warning. Only the program's own types can add to this.
-_warned: set[tuple[str, type]] = set()
-
 
 def invalid(option: str, expected: str, value: object) -> QuorateError:
     return QuorateError(f"`{option}` must be {expected}, not {value!r:.80}", "invalid")
-
-
-def warn_of_type(option: str, expected: str, value: object, reading: str) -> None:
-    """Logs, once for each option and type, how a value of the wrong type is read.
-
-    Released programs pass such values, so they cannot be errors. `warnings.warn` would make them
-    errors under `-W error`.
-    """
-    if (option, type(value)) not in _warned:
-        _warned.add((option, type(value)))
-        log.warning("`%s` should be %s, not %.80r; using %s", option, expected, value, reading)
 
 
 def number(value: object) -> float:
@@ -65,7 +47,7 @@ def number(value: object) -> float:
 
 def _with_units(text: str) -> float:
     """Returns the seconds of text such as `1h30m`, or NaN."""
-    rest = text.lstrip("\ufeff").strip().removeprefix("+")
+    rest = text.strip().removeprefix("+")
     counts: dict[int, Fraction] = {}
     while part := _PART.match(rest):
         count, unit = part.groups()
@@ -88,24 +70,14 @@ def seconds(option: str, value: object) -> float:
         return value.total_seconds()
 
     converted = _with_units(value) if isinstance(value, str) else number(value)
-    if not math.isnan(converted):
-        return converted
-
-    # Such as `False`, `"25"` from an environment variable, or an array of one element.
-    with suppress(TypeError, ValueError):
-        converted = float(value)  # type: ignore[arg-type]
     if math.isnan(converted):
         raise invalid(option, DURATION, value)
-    warn_of_type(option, DURATION, value, f"{converted:g} s")
     return converted
 
 
 def seconds_or(option: str, value: object, default: float) -> float:
-    """Converts a time limit that cannot be absent, and reads `None` as the default."""
-    if value is None:
-        warn_of_type(option, DURATION, value, f"{default:g} s")
-        return default
-    return seconds(option, value)
+    """Converts a time limit for which `None` means the default."""
+    return default if value is None else seconds(option, value)
 
 
 def limit(option: str, value: object) -> float:
@@ -132,11 +104,7 @@ def timestamp(option: str, value: Any) -> str | None:
     if hasattr(value, "astimezone"):
         return str(value.astimezone(UTC).isoformat())
 
-    expected = "a datetime, such as datetime.now(UTC) + timedelta(hours=1)"
-    if value:
-        raise invalid(option, expected, value)
-    warn_of_type(option, expected, value, "None")
-    return None
+    raise invalid(option, "a datetime, such as datetime.now(UTC) + timedelta(hours=1)", value)
 
 
 def from_microseconds(time: int) -> datetime:

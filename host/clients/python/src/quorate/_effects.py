@@ -19,7 +19,7 @@ _UPLOADS_MAX = 8
 
 @dataclass(frozen=True)
 class Append:
-    """A JSON array of all items that a turn has added to a stored list."""
+    """A JSON array of the items that a turn has added to a list."""
 
     items: bytes
 
@@ -43,9 +43,6 @@ class Effects:
         values = {key: it for key, it in self.state.items() if not isinstance(it, Append)}
         state = await _encode_values(values | lists, put_blob)
 
-        # An older node refuses the field, even if it is empty.
-        if not lists:
-            return {"state": state}
         append = {key: state.pop(key) for key in lists}
         return {"state": state, "append": append}
 

@@ -39,6 +39,14 @@ class ConflictError(QuorateError):
     """A condition is false, a lease has ended or an idempotency key was reused."""
 
 
+class LockLostError(ConflictError):
+    """A block has ended whose lock was lost, so another holder may have run beside it."""
+
+
+class OutputRestartedError(QuorateError):
+    """A new attempt has started the output over, so the chunks that were read no longer count."""
+
+
 class UnavailableError(QuorateError):
     """No node could serve the request. A write may or may not have been applied."""
 
@@ -84,13 +92,24 @@ class PermanentError(Exception):
     _ends_run: bool | None = None
     # Whether it says that the task's input does not decode.
     _is_about_input = False
-    # Whether it pauses a run even if the handler does not pause on failure.
+    # Whether it pauses a run that no other failure would pause.
     _pauses_run = False
+    # Whether an effect is unrecorded, so that only an operator may resume the paused run.
+    _until_retry = False
 
     @classmethod
     def _of_input(cls, message: str) -> Self:
         error = cls(message)
         error._is_about_input = True
+        return error
+
+    @classmethod
+    def _after_effect(cls, message: str, task: str) -> Self:
+        error = cls(
+            f"{message}; its effect may have happened, so it runs again only after"
+            f" `quorate task retry {task}`"
+        )
+        error._until_retry = True
         return error
 
 
@@ -106,13 +125,13 @@ class StepFailed(Exception):
         super().__init__(name, message)
         self.name = name
         self.message = message
-        self._original: Exception | None = None
+        self._original: BaseException | None = None
         self._is_recorded = False
         # The original or its copy. Unlike `__cause__`, no `raise ... from` replaces it.
-        self._cause: Exception | None = None
+        self._cause: BaseException | None = None
 
     @classmethod
-    def _of(cls, name: str, message: str, original: Exception) -> Self:
+    def _of(cls, name: str, message: str, original: BaseException) -> Self:
         error = cls(name, message)
         error.__cause__ = error._cause = error._original = original
         return error
@@ -152,17 +171,16 @@ class ChildFailed(PermanentError):
         return f"the child {self.name!r}{task} failed: {summary}"
 
 
-class Cancelled(PermanentError):
-    """The task was stopped, or cancelled with a grace period. Catch this to compensate.
+class Cancelled(BaseException):
+    """The task was stopped or cancelled. Catch this to compensate.
 
-    Raise it again to end the task as `cancelled`, or return a result to complete it.
+    Raise it again to end the task as `cancelled`, or return a result to complete it. Like
+    `asyncio.CancelledError`, it passes `except Exception`.
 
     `events` has what the aborted interruptible steps of this wait had emitted. `in_doubt` has the
     sorted names of the steps that have no result, but may have had their effect. Every replay gets
     the same lists.
     """
-
-    _ends_run = True
 
     def __init__(self, *args: object) -> None:
         super().__init__(*args)

@@ -37,8 +37,10 @@ class Failure:
     error: BaseException | None = None
     # Whether the handler means to end the run. Any other failure without `retry` may pause it.
     ends_run: bool = False
-    # Whether the run pauses even if its handler does not pause on failure.
+    # Whether the run pauses even if other failures would not pause it.
     pauses_run: bool = False
+    # Whether only an operator may end a pause, because resuming would repeat an effect.
+    until_retry: bool = False
 
     @classmethod
     def of(cls, error: BaseException) -> Self:
@@ -56,15 +58,30 @@ class Failure:
             # Programs parse this message, so it keeps its lines and gets nothing appended.
             summary = reason = _headed(error, _message(error))
 
-        # A step's failure that is left here is in the journal, so every attempt would raise it.
-        retry = not isinstance(sole, PermanentError | StepFailed)
-        pauses_run = isinstance(sole, PermanentError) and sole._pauses_run
-        return cls(summary, reason, details, retry, deferral, error, ends_run(error), pauses_run)
+        return cls(
+            summary,
+            reason,
+            details,
+            retry=not is_final(error),
+            deferral=deferral,
+            error=error,
+            ends_run=ends_run(error),
+            pauses_run=isinstance(sole, PermanentError) and sole._pauses_run,
+            until_retry=isinstance(sole, PermanentError) and sole._until_retry,
+        )
+
+
+def is_final(error: BaseException) -> bool:
+    """Whether an error pauses or ends a run, instead of leading to another attempt."""
+    # A step's failure that is left here is in the journal, so every attempt would raise it.
+    return isinstance(_unwrapped(error), PermanentError | StepFailed | Cancelled)
 
 
 def ends_run(error: BaseException) -> bool:
     """Whether an error ends a run although its handler pauses on failure."""
     sole = _unwrapped(error)
+    if isinstance(sole, Cancelled):
+        return True
     if isinstance(sole, StepFailed):
         return sole._cause is not None and ends_run(sole._cause)
     if not isinstance(sole, PermanentError):
@@ -107,8 +124,8 @@ def _with_advice(summary: str, step: str) -> str:
 
 
 def _is_deliberate(error: BaseException) -> bool:
-    """Whether this is a `PermanentError` that the program raised, and not this library."""
-    if not isinstance(error, PermanentError):
+    """Whether this is a final error that the program raised, and not this library."""
+    if not isinstance(error, PermanentError | Cancelled):
         return False
     files = [frame.f_code.co_filename for frame, _ in traceback.walk_tb(error.__traceback__)]
     return bool(files) and not files[-1].startswith(_PACKAGE)

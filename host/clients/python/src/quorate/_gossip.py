@@ -63,9 +63,9 @@ class Gossip(Connection):
         lww: bool = False,
         ttl: Duration | None = None,
     ) -> GossipWritten:
-        """Writes a gossip key, in place of the values that were read with `clock`.
+        """Writes a gossip key, in place of the node's values, or only of those read with `clock`.
 
-        With `lww`, the last writer wins. With neither, the value becomes a sibling of the others.
+        Concurrent writes at other nodes become siblings. With `lww`, the last writer wins instead.
         """
         query = self._scope(clock=clock, lww=lww or None, ttl_ms=milliseconds("ttl", ttl))
         data, content_type = encode(value)

@@ -10,7 +10,7 @@ from ._durations import Duration, invalid, number, seconds
 from ._errors import PermanentError
 from ._task_fields import SubmitOptions
 from ._typed import Mismatch, decoder
-from ._values import LABEL_FAIRNESS_KEY, Payload, clip, compact_json
+from ._values import Payload, clip, compact_json
 from ._workflow import arguments
 from ._workflow.dual import perform
 from ._workflow.operations import Operation
@@ -66,7 +66,7 @@ class Job(Payload):
     @property
     def fairness_key(self) -> str | None:
         """The task's fairness key, which its children inherit. A call has none."""
-        return self._fairness_key or self.labels.get(LABEL_FAIRNESS_KEY) or None
+        return self._fairness_key
 
     @property
     def session(self) -> str | None:
@@ -90,7 +90,7 @@ class Job(Payload):
 
     @property
     def cancelling(self) -> bool:
-        """Whether a graceful cancel has interrupted the handler, so that it is compensating."""
+        """Whether a cancel or a stop has interrupted the handler, so that it is compensating."""
         return bool(self._run and self._run.is_cancelling)
 
     @overload
@@ -161,13 +161,13 @@ class Job(Payload):
     ) -> Any:
         """Calls `function(*args)` and records its result, unless the journal already has it.
 
-        Returns the result as decoded from JSON, into the type `returns`, or into the dataclass or
-        model that the function's annotation names. After an exception or the `timeout`, the function
-        is called up to `retries` more times, with a pause that doubles from `backoff`; then
-        `StepFailed` is raised. The function may be `async`. An `async` handler runs any other
-        function on a thread, which a timeout cannot stop.
+        Returns an equal copy of the result in every attempt, except that a tuple may become a list.
+        `returns` checks the result, and converts it to that type. After an exception or the
+        `timeout`, the function is called up to `retries` more times, with a pause that doubles from
+        `backoff`; then `StepFailed` is raised. The function may be `async`. An `async` handler runs
+        any other function on a thread, which a timeout cannot stop.
 
-        A stop or a graceful cancel aborts an `interruptible` step at once, and lets any other step
+        A stop or a cancel aborts an `interruptible` step at once, and lets any other step
         finish. The events that it has emitted stay, and are in the `events` of `Cancelled`. A plain
         function runs on a thread of its own, which is then left behind.
         """
@@ -207,8 +207,9 @@ class Job(Payload):
     ) -> Child:
         """Adds a child task, with the options of `submit` except `key`, and returns at once.
 
-        The child is created before the next step, at the next wait, or when the handler ends. It
-        is cancelled when this task ends, unless it is `detached`.
+        The child is created before the next step, at the next wait, or when the handler ends. Unless
+        it is `detached`, this task completes only after a child that nobody has awaited, and cancels
+        any other child when it ends.
         """
         run = self._workflow("spawn")
         child = arguments.child(name, capability, input, detached, options)

@@ -4,12 +4,13 @@ import asyncio
 import contextvars
 import json
 from collections import deque
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 from ._errors import QuorateError, from_problem
-from ._feature import REFUSALS, Feature
+from ._merger import ITEM_FAULTS
 from ._retry import within_size_limit
 from ._transport import Transport
 from ._values import shaped
@@ -53,7 +54,6 @@ class WriteQueue:
         self._queue: deque[_Write | _Result] = deque()
         self._sender: asyncio.Task[None] | None = None
         self._requests: set[asyncio.Task[None]] = set()
-        self._writes_in_exchange = Feature()
 
     def write(self, body: Json, size: int) -> asyncio.Future[Json]:
         write = _Write(body, size, self._loop.create_future())
@@ -68,7 +68,7 @@ class WriteQueue:
 
         Returns whether the node has accepted the result. Otherwise the caller has to send it.
         """
-        if not (self._sender and self._writes_in_exchange.is_usable):
+        if not self._sender:
             return False
 
         result = _Result(agent, item, len(json.dumps(item)), self._loop.create_future())
@@ -100,10 +100,9 @@ class WriteQueue:
         results = [one for one in batch if isinstance(one, _Result) and not one.accepted.done()]
         try:
             if writes and results:
-                return await self._exchange(writes, results)
-        except Exception as error:  # noqa: BLE001 - each item's own route finds its error
-            if isinstance(error, QuorateError) and error.status in REFUSALS:
-                self._writes_in_exchange.on_refused()
+                # If the exchange fails, each item's own route finds its error.
+                with suppress(Exception):
+                    return await self._exchange(writes, results)
         finally:
             for result in results:
                 result.settle(False)
@@ -126,8 +125,8 @@ class WriteQueue:
             return outcomes
 
         path = f"/v1/agents/{agent['id']}/exchange"
-        options = _options(bodies)
-        _answer(writes, await self._http.json("POST", path, parse, body, final=REFUSALS, **options))
+        options = _options(bodies) | {"final": ITEM_FAULTS}
+        _answer(writes, await self._http.json("POST", path, parse, body, **options))
 
     async def _send_writes(self, batch: list[_Write]) -> None:
         outcomes: list[Json | Exception]

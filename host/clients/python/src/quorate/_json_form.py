@@ -10,7 +10,10 @@ from enum import Enum
 from typing import Any
 from uuid import UUID
 
-from ._annotations import field_types, is_pydantic, mentions_set, messages_adapter
+from ._annotations import field_types, is_pydantic, is_secret, mentions_set, messages_adapter
+
+# What pydantic writes in place of a secret.
+SECRET_MASK = "**********"
 
 
 class Opaque:
@@ -33,7 +36,7 @@ def _form(value: object, path: str, ancestors: set[int], *, sets: bool) -> Any:
     if isinstance(value, date | time):
         return value.isoformat()
     if isinstance(value, timedelta):
-        return _iso_duration(value)
+        return iso_duration(value)
     if isinstance(value, UUID | Decimal):
         return str(value)
 
@@ -49,10 +52,12 @@ def _compound_form(value: Any, path: str, ancestors: set[int], *, sets: bool) ->
     cls: Any = type(value)
 
     if isinstance(value, dict):
-        return {
-            _key_form(key, path): _form(item, f"{path}[{key!r}]", ancestors, sets=sets)
-            for key, item in value.items()
-        }
+        form = {}
+        for key, item in value.items():
+            if (text := _key_text(key, path)) in form:
+                raise ValueError(f"the repeated key {text!r} of {path} is not JSON serializable")
+            form[text] = _form(item, f"{path}[{key!r}]", ancestors, sets=sets)
+        return form
 
     if isinstance(value, list | tuple):
         return [_form(item, f"{path}[{n}]", ancestors, sets=sets) for n, item in enumerate(value)]
@@ -68,7 +73,9 @@ def _compound_form(value: Any, path: str, ancestors: set[int], *, sets: bool) ->
         return json.loads(adapter.dump_json([value]))[0]
 
     if is_pydantic(cls):
-        return _form(_dump_model(value, path), path, ancestors, sets=False)
+        dump = dump_model(value, path)
+        _check_dump(_content_of(value, path), dump, path)
+        return _form(dump, path, ancestors, sets=False)
 
     if dataclasses.is_dataclass(type(value)) and not isinstance(value, Opaque):
         set_fields = _set_fields(cls)
@@ -82,15 +89,41 @@ def _compound_form(value: Any, path: str, ancestors: set[int], *, sets: bool) ->
     raise TypeError(f"the {cls.__name__} at {path} is not JSON serializable")
 
 
-def _key_form(key: object, path: str) -> object:
+def _key_text(key: object, path: str) -> str:
     place = f"a key of {path}"
     form = _form(key, place, set(), sets=False)
     if isinstance(form, dict | list):
         raise TypeError(f"the {type(key).__name__} at {place} is not JSON serializable")
-    return form
+    return str.__str__(form) if isinstance(form, str) else json.dumps(form)
 
 
-def _iso_duration(duration: timedelta) -> str:
+def _content_of(model: Any, path: str) -> Any:
+    try:
+        return dump_model(model, path, mode="python")
+    except TypeError:
+        # pydantic cannot dump a set of models in this mode.
+        return None
+
+
+def _check_dump(content: Any, dump: Any, path: str) -> None:
+    """Refuses what pydantic has replaced by asterisks or null, unless a serializer has kept it."""
+    if dump == SECRET_MASK and is_secret(type(content)):
+        raise TypeError(
+            f"the {type(content).__name__} at {path} is not JSON serializable;"
+            " exclude the field, or send its `get_secret_value()`"
+        )
+    if dump is None and isinstance(content, float):
+        _form(content, path, set(), sets=False)
+
+    if isinstance(content, dict) and isinstance(dump, dict):
+        for item, (key, dumped) in zip(content.values(), dump.items(), strict=False):
+            _check_dump(item, dumped, f"{path}.{key}")
+    elif isinstance(content, list | tuple | set | frozenset) and isinstance(dump, list):
+        for index, (item, dumped) in enumerate(zip(content, dump, strict=False)):
+            _check_dump(item, dumped, f"{path}[{index}]")
+
+
+def iso_duration(duration: timedelta) -> str:
     """ISO 8601, which is exact and which pydantic reads too."""
     sign = "-" if duration < timedelta(0) else ""
     duration = abs(duration)
@@ -109,9 +142,9 @@ def _set_fields(cls: type) -> frozenset[str]:
     return frozenset(name for name, annotation in annotations.items() if mentions_set(annotation))
 
 
-def _dump_model(model: Any, path: str) -> object:
+def dump_model(model: Any, path: str, mode: str = "json") -> Any:
     cls: Any = type(model)
-    options = {"mode": "json", "round_trip": True, "by_alias": _reads_its_aliases(cls)}
+    options = {"mode": mode, "round_trip": True, "by_alias": reads_its_aliases(cls)}
 
     try:
         if hasattr(cls, "model_dump") and not dataclasses.is_dataclass(cls):
@@ -122,7 +155,7 @@ def _dump_model(model: Any, path: str) -> object:
 
 
 @functools.lru_cache(maxsize=512)
-def _reads_its_aliases(cls: Any) -> bool:
+def reads_its_aliases(cls: Any) -> bool:
     """False if the model, or one inside it, would write an alias that it does not validate."""
     # A plain dataclass may have a serializer of its own, but no schema.
     pending: list[Any] = [dict(getattr(cls, "__pydantic_core_schema__", {}))]

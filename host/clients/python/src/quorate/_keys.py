@@ -125,7 +125,8 @@ class Keys(Connection):
         """Holds a lock during an `async with` block. Waits for it for at most `timeout`.
 
         Waiters get the lock in order of arrival, however long they wait, and also across a
-        failover.
+        failover. If the lock was lost, the block raises `LockLostError` when it ends. In a workflow,
+        hold a lock inside one step: a step, child or wait under a lock pauses the run.
         """
         return _lease.lock(self._http, name, ttl, timeout)
 

@@ -3,20 +3,22 @@
 import asyncio
 import math
 import time
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Any
 
 from ._deadline import Deadline
 from ._durations import Duration, limit, milliseconds, seconds
-from ._errors import ConflictError, QuorateError, TimedOutError
+from ._errors import ConflictError, LockLostError, QuorateError, TimedOutError
 from ._transport import Transport, segment
 from ._values import shaped
+from ._workflow import locks
 
 # A waiter repeats its request after this many seconds, which bounds its wait at a silent node.
 _LOCK_WAIT = 60.0
-# Seconds beyond its `timeout` that a waiter gives a node to answer, and then to revoke the lease.
+# Seconds beyond its `timeout` that a waiter gives a node to answer, and that a client which
+# has given up waits for the revocation of its lease.
 _SLACK = 0.5
 # The longest TTL, in seconds, that is granted without an idempotency key. A shard keeps each key
 # for minutes, which would limit the rate of locks. Without a key, a retry can leave a spare lease
@@ -30,7 +32,7 @@ class Lease:
     def __init__(self, id: str, expires: float) -> None:
         self.id = id
         self._expires = expires
-        self._revoke_timeout = math.inf
+        self._is_given_up = False
 
     @property
     def lost(self) -> bool:
@@ -66,13 +68,15 @@ async def lease(http: Transport, key: str, ttl: Duration) -> AsyncIterator[Lease
     keeper = asyncio.create_task(_keep_alive(http, held, ttl))
     try:
         yield held
+    except asyncio.CancelledError:
+        held._is_given_up = True
+        raise
     finally:
         keeper.cancel()
+        timeout = min(ttl, http.timeout, _SLACK if held._is_given_up or held.lost else math.inf)
         held._expires = -math.inf
         with suppress(QuorateError):  # the lease then expires by itself
-            path = f"/v1/leases/{held.id}"
-            timeout = min(ttl, http.timeout, held._revoke_timeout)
-            await http.command("DELETE", path, query=query, timeout=timeout)
+            await http.command("DELETE", f"/v1/leases/{held.id}", query=query, timeout=timeout)
 
 
 async def _keep_alive(http: Transport, held: Lease, ttl: float) -> None:
@@ -93,6 +97,34 @@ async def _keep_alive(http: Transport, held: Lease, ttl: float) -> None:
 async def lock(
     http: Transport, name: str, ttl: Duration, timeout: Duration | None
 ) -> AsyncIterator[Lock]:
+    async with acquire(http, name, ttl, timeout) as held:
+        with guarding(name, held, asyncio.current_task()):
+            yield held
+
+
+@contextmanager
+def guarding(name: str, held: Lock, task: asyncio.Task[object] | None) -> Iterator[None]:
+    """Wraps the block of a lock, in the holder's own context."""
+    try:
+        with locks.holding(name, task):
+            yield
+    finally:
+        if is_lost := held.lost:
+            locks.on_lost()
+
+    # An exception of the block says more.
+    if is_lost:
+        raise LockLostError(
+            f"the lock {name!r} was lost before its block ended, so another client may have held it"
+            " meanwhile; check what the block has done, and raise `ttl` if its holder was blocked",
+            "conflict",
+        )
+
+
+@asynccontextmanager
+async def acquire(
+    http: Transport, name: str, ttl: Duration, timeout: Duration | None
+) -> AsyncIterator[Lock]:
     deadline = Deadline(limit("timeout", timeout))
     what = f"the request for lock {name!r}"
     async with AsyncExitStack() as stack:
@@ -102,9 +134,9 @@ async def lock(
         try:
             async with deadline.limit(what, slack=_SLACK):
                 token = await _wait_in_queue(http, name, held, deadline)
-        except TimedOutError as error:
-            if error.status is None:  # no node has answered
-                held._revoke_timeout = _SLACK
+        except QuorateError as error:
+            has_answer = error.status is not None and error.kind != "unavailable"
+            held._is_given_up = not has_answer
             raise
 
         if token is None:
@@ -126,18 +158,9 @@ async def _wait_in_queue(http: Transport, name: str, held: Lease, deadline: Dead
 async def _acquire(http: Transport, name: str, held: Lease, wait: float) -> int | None:
     """Waits for the lock once. The lease then stays in the queue until it ends."""
     path = f"/v1/locks/{segment(name)}"
-    body = {"lease": held.id, "wait_ms": round(wait * 1000)}
-    query = {"namespace": http.namespace}
-
-    if body["wait_ms"]:
-        keeping = {**query, "keep_place": True}
-        try:
-            return await http.json("POST", path, _fencing_token, body, query=keeping, wait=wait)
-        except QuorateError as error:
-            # A node of an earlier release rejects the parameter.
-            if error.kind != "invalid":
-                raise
-
+    wait_ms = round(wait * 1000)
+    body = {"lease": held.id, "wait_ms": wait_ms}
+    query = {"namespace": http.namespace, "keep_place": wait_ms > 0}
     return await http.json("POST", path, _fencing_token, body, query=query, wait=wait)
 
 

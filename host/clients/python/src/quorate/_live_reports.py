@@ -14,7 +14,7 @@ _PUBLISHED = partial(shaped, next=int, stored_outside_steps=int)
 
 
 class LiveReports:
-    """A report that is alone takes its own route. So do all, if the node knows no batches."""
+    """A report that is alone takes its own route."""
 
     def __init__(self, http: Transport) -> None:
         self._http = http

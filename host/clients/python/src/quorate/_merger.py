@@ -11,7 +11,6 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from . import _trace
 from ._errors import QuorateError, TimedOutError
-from ._feature import REFUSALS, Feature
 from ._transport import RetryErrors, Transport
 
 T = TypeVar("T")
@@ -27,9 +26,7 @@ _QUEUE_WAIT = 0.05
 # Seconds for which the first item of a live route waits for those that the same tick has woken.
 _GATHER_WAIT = 0.001
 # One item may cause these, also at a proxy, so repeating the whole batch would not help.
-_ITEM_FAULTS = (400, 403, 413)
-# An older node, or a proxy that lists the routes, does not know the batch's route.
-_UNKNOWN_ROUTE = (403, 404, 405, 501)
+ITEM_FAULTS = (400, 403, 413)
 
 
 class Single(Protocol[T_co]):
@@ -94,7 +91,6 @@ class Merger(Generic[T]):
         self._http, self._route = http, route
         # Futures belong to one event loop. A loop without a request in flight has no lane.
         self._lanes: dict[asyncio.AbstractEventLoop, _Lane[T]] = {}
-        self._batches = Feature()
 
     async def send(
         self,
@@ -106,9 +102,9 @@ class Merger(Generic[T]):
         """Sends `single` if no request is in flight, and otherwise queues `item()` for a batch."""
         is_live = self._route.is_live
         # A request has only one parent span.
-        is_traced = not is_live and _trace.is_sampled()
-        if is_traced or not self._batches.is_usable:
+        if not is_live and _trace.is_sampled():
             return await single(timeout=timeout)
+
         loop = asyncio.get_running_loop()
         if is_live and loop not in self._lanes:
             placeholder = object()
@@ -200,7 +196,6 @@ class Merger(Generic[T]):
         now = asyncio.get_running_loop().time()
         # A silent node must be left in time for the shortest lease. The other reports are repeated.
         deadline = (min if route.is_live else max)((one.deadline for one in sent), default=now)
-        faults = REFUSALS if route.is_live else _ITEM_FAULTS
         outcomes: dict[_Waiter[T], T | QuorateError] = {}
         try:
             outcomes = await self._http.fetch(
@@ -212,13 +207,11 @@ class Merger(Generic[T]):
                 timeout=deadline - now,
                 retry_until=max((waiter.retry_until for waiter in sent), default=0),
                 to_leader=True,
-                final=faults,
+                final=ITEM_FAULTS,
                 errors=batch.errors,
             )
         except QuorateError as error:
-            if route.is_live and error.status in _UNKNOWN_ROUTE:
-                self._batches.on_refused()
-            if error.transient and error.status not in faults:  # the time is up
+            if error.transient and error.status not in ITEM_FAULTS:  # the time is up
                 for waiter in batch.waiting():
                     waiter.outcome.set_exception(copy.copy(error))
         finally:

@@ -82,8 +82,7 @@ class Numbering:
         except QuorateError as error:
             # A clone of this process may have used the number. A false condition has another code.
             may_be_taken = error.code == "conflict"
-            # After a 400, the cluster may have been replaced by an older one.
-            if may_be_taken or error.status == 400:
+            if may_be_taken:
                 self._sequences.pop(loop, None)
 
             # A proxy's repeat is a conflict too, if the values that it read were too large to cache.

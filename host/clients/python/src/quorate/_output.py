@@ -172,7 +172,7 @@ class ProgressSender:
                 await self._send(*latest)
                 sent = latest
             except QuorateError as error:
-                if not error.transient:  # the lease has ended, or the cluster is too old
+                if not error.transient:  # the lease has ended
                     return
                 self._hurry.clear()
             with suppress(TimeoutError):

@@ -79,6 +79,8 @@ class InChild:
                     channel.send(None)
                 case "step", seconds if job._run:
                     job._run.gate.on_step(seconds)
+                case "step-failed", (step, failure) if job._run:
+                    job._run.gate.on_step_failed(step, failure)
                 case "waiting", is_waiting if job._run:
                     job._run.gate.on_result_waiting(is_waiting)
                 case "suspending", is_suspending if job._run:
@@ -91,6 +93,8 @@ class InChild:
                     job._run.effects = effects
                 case "replayable", _ if job._run:
                     job._run.is_replayable = True
+                case "begun", _ if job._run:
+                    job._run.has_begun = True
                 case "released", _ if job._run:
                     job._run.release()
                 case "outcome", (bytes() | Failure() | None) as outcome:
@@ -138,6 +142,9 @@ class _Parent:
 
     def on_step(self, seconds: float) -> None:
         self.send("step", seconds)
+
+    def on_step_failed(self, step: str, failure: Failure) -> None:
+        self.send("step-failed", (step, replace(failure, error=None)))
 
     def on_result_waiting(self, is_waiting: bool) -> None:
         self.send("waiting", is_waiting)
@@ -213,6 +220,8 @@ def run_child(
                 send("effects", job._run.effects)
             if job._run and job._run.is_replayable:
                 send("replayable", None)
+            if job._run and job._run.has_begun:
+                send("begun", None)
             send(
                 "outcome", replace(outcome, error=None) if isinstance(outcome, Failure) else outcome
             )

@@ -74,7 +74,7 @@ class Receiver:
         accept: Callable[[Json], None],
         is_wanted: Callable[[], bool] = lambda: True,
     ) -> None:
-        """Calls `accept` for each batch of work. An older node ignores the header, and sends one."""
+        """Calls `accept` for each batch of work."""
 
         def wanted_body() -> Json:
             if not is_wanted():

@@ -31,9 +31,9 @@ class Queue:
         return cls(**plain, oldest_age=age, record=record)
 
     @property
-    def demand(self) -> int | None:
-        """The running tasks, plus those that could start soon. None from an older server."""
-        demand: int | None = self.record.get("demand")
+    def demand(self) -> int:
+        """The running tasks, plus those that could start soon."""
+        demand: int = self.record["demand"]
         return demand
 
 

@@ -94,7 +94,7 @@ class Quotas(Connection):
         ordered: bool = False,
         stored: Stored | None = None,
     ) -> None:
-        """Creates a quota, or replaces its whole definition. Requires feature level 21.
+        """Creates a quota, or replaces its whole definition.
 
         The quota covers a `queue`, each fairness key that matches `key` (one key, or a prefix
         followed by `*`), or else the whole namespace. `running` limits the leased tasks, and
@@ -102,9 +102,8 @@ class Quotas(Connection):
         attempts, of which `burst` may happen at once. `weight` is a key's share of the slots, and
         `ordered` runs a key's tasks one at a time, in the order of their submission.
 
-        `stored` caps the records of a whole namespace, and requires feature level 22.
+        `stored` caps the records of a whole namespace.
         """
-        caps = without_none(**asdict(stored)) if stored else None
         body = without_none(
             queue=queue,
             key=key,
@@ -114,7 +113,7 @@ class Quotas(Connection):
             burst=burst,
             weight=weight,
             ordered=ordered,
-            stored=caps or None,
+            stored=without_none(**asdict(stored)) if stored else None,
         )
         path = f"/v1/quotas/{segment(name)}"
         await self._http.command("PUT", path, body, query=self._scope(), once=True)

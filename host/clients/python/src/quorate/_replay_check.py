@@ -13,13 +13,13 @@ from ._failure import Failure
 from ._http_link import HttpLink
 from ._job import Handler, Job
 from ._turn import SessionId, Turn
-from ._values import Task, fairness_key_of
+from ._values import Task
 from ._workflow import event_notes
 from ._workflow.engine import Engine
 from ._workflow.journal import Journal
 from ._workflow.run import Run
 from ._workflow.scheduler import Replayed
-from ._workflow.settings import LEVEL_PAUSES, Settings
+from ._workflow.settings import Settings
 
 # The runs that are replayed at a time.
 _RUNS_MAX = 16
@@ -96,8 +96,6 @@ async def _replay(
 
     # No lease has the token 0, so the cluster would refuse any write.
     journal = Journal(task.id, 0, lambda: engine, lambda: None)
-    # Nothing is written, so the cluster's own level does not matter.
-    settings = replace(settings, feature_level=LEVEL_PAUSES)
     run = Run(journal, replace(settings, is_replay=True, is_check=True, turn=turn))
     job = Job(
         await client._load(spec["input"]),
@@ -108,7 +106,7 @@ async def _replay(
         traceparent=_trace.of_task(spec.get("trace", ""), task.id, 0),
         token=0,
         labels=spec.get("labels", {}),
-        _fairness_key=fairness_key_of(spec),
+        _fairness_key=spec.get("fairness_key"),
         _run=run,
     )
 
@@ -125,8 +123,7 @@ async def _replay(
         if isinstance(outcome, Failure) and not isinstance(outcome.error, Replayed):
             await client.task(task.id)
             return str(outcome.error)
-        if task.waiting:
-            return await _check_events(client, task, journal, run.event_places)
+        return await _check_events(client, task, journal, run.event_places)
     return None
 
 
@@ -134,7 +131,7 @@ async def _check_events(
     client: AsyncClient, task: Task, journal: Journal, places: list[int]
 ) -> str | None:
     """Only a suspended run has stored all events that it has emitted."""
-    if not task.run:  # an older cluster does not tell their number
+    if not (task.waiting and task.run):
         return None
 
     stored = task.run.stored_outside_steps

@@ -9,7 +9,7 @@ class RetryLater(Exception):
     """Raise this in a handler to run the job again after `delay`, which may be up to 30 days.
 
     The slot is freed, no attempt is used up, and the worker is not blamed. The deadline of the
-    task or call still applies. Below feature level 18, the attempt fails like any other.
+    task or call still applies.
     """
 
     def __init__(self, delay: Duration, reason: str = "") -> None:

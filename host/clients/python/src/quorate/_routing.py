@@ -21,7 +21,7 @@ _UNPRINTABLE = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 
 
 def worker_fields(labels: object, weight: object) -> dict[str, Any]:
-    """Returns the fields of a registration that are set. An older node refuses them all."""
+    """Returns the fields of a registration that are set."""
     checked = _labels(labels)
     for name, value in checked.items():
         if not _LABEL_NAME.fullmatch(name):

@@ -17,9 +17,9 @@ from ._errors import ConflictError, NotFoundError, QuorateError
 from ._execution import Executor
 from ._metrics import MetricsReporter, MetricsSource
 from ._push import Receiver, Withdrawn
-from ._registration import register
 from ._reports import Reports
 from ._stalls import Stalls
+from ._values import shaped
 from ._workflow.settings import Settings
 
 K = TypeVar("K")
@@ -34,7 +34,7 @@ _LIMITED_POLL_WAIT = 0.25
 # A paused poll ends the worker's open poll. The two may cross, so it is repeated this often.
 _CROSSING_POLL_WAIT = 0.1
 # Seconds for which a drain waits for the answer to its first paused poll, and then for the end of
-# the open poll, which an older node does not end.
+# the open poll.
 _PAUSE_WAIT = 2.0
 _LAST_POLL_WAIT = 1.0
 # The longest pause between registrations that end before their first poll is answered.
@@ -48,10 +48,23 @@ _BACKLOG_MAX = 256
 _REPLY_GRACE = 1.0
 # Seconds in which a task is handed over once the result for which a drain has waited is recorded.
 _HANDOVER_WAIT = 5.0
+# Seconds for which a drain waits for cancelled handlers, whose outcomes nobody wants.
+_UNWIND_WAIT = 25.0
+# Seconds between the reports of a drain's progress, and the jobs that each of them names.
+_PROGRESS_INTERVAL = 10.0
+_PROGRESS_JOBS_MAX = 5
+
+
+def failure_fields(settings: Mapping[str, Settings]) -> dict[str, list[str]]:
+    """Even an empty `failing` is sent, because it tells the cluster which rules the worker follows."""
+    return {
+        "pausing": [name for name, its in settings.items() if its.pauses_plain_tasks],
+        "failing": [name for name, its in settings.items() if not its.pauses],
+    }
 
 
 class Runner:
-    """Any thread may call `stop`, `abort` and `drain_left`. The rest belongs to the loop of `run`."""
+    """Any thread may call `drain`, `stop`, `abort` and `drain_left`. The rest belongs to the loop of `run`."""
 
     def __init__(
         self,
@@ -65,8 +78,7 @@ class Runner:
     ) -> None:
         self._client, self._http = client, client._http
         self._registration = {**registration, "capabilities": list(executors)}
-        if pausing := [capability for capability in executors if settings[capability].pauses]:
-            self._registration["pausing"] = pausing
+        self._registration |= failure_fields(settings)
         self._drain = Drain(client, drain_timeout)
         self._slots: int = registration["slots"]
         self._stalls = Stalls(handler_loop)
@@ -85,10 +97,14 @@ class Runner:
         # The leases that have been started, and are not in `_ended`. The oldest is first.
         self._unreported: dict[tuple[str, int], None] = {}
         self._receiver = Receiver(self._http)
-        self._node_takes_limits = True
         self._stopping, self._aborting = _loops.promise(), _loops.promise()
 
+    def drain(self) -> None:
+        with suppress(InvalidStateError):
+            self._stopping.set_result(None)
+
     def stop(self) -> None:
+        """Starts the drain, or else cuts it short."""
         for stage in (self._stopping, self._aborting):
             with suppress(InvalidStateError):
                 return stage.set_result(None)
@@ -113,6 +129,7 @@ class Runner:
 
             self._drain.begin()
             log.info("draining %d jobs", len(self._jobs))
+            chores.append(asyncio.create_task(self._log_progress()))
             paused = asyncio.get_running_loop().create_future()
             if agent := self._agent:
                 chores.append(asyncio.create_task(self._poll_for_nothing(agent, polling, paused)))
@@ -140,8 +157,24 @@ class Runner:
         await _first_of(polling, paused, timeout=_PAUSE_WAIT)
         await asyncio.wait([polling], timeout=_LAST_POLL_WAIT)
 
-        while self._jobs:
-            await asyncio.wait(self._jobs)
+        while self._leases or self._calls or self._messages:
+            await asyncio.wait(self._jobs, timeout=_BEAT)
+        if self._jobs:
+            await asyncio.wait(self._jobs, timeout=_UNWIND_WAIT)
+
+    async def _log_progress(self) -> None:
+        """Logs warnings, because a program that has not set up logging shows nothing less."""
+        await asyncio.sleep(_BEAT)
+        while True:
+            if self._jobs:
+                ids = [*(task for task, _ in self._leases), *self._calls][:_PROGRESS_JOBS_MAX]
+                log.warning(
+                    "draining: %d left (%s), for at most %.0f s more; a second signal stops at once",
+                    len(self._jobs),
+                    ", ".join(ids) or "no task or call",
+                    max(self._drain.seconds_left, 0),
+                )
+            await asyncio.sleep(_PROGRESS_INTERVAL)
 
     async def _await_results(self, *ends: asyncio.Future[None]) -> None:
         """Outlasts the drain timeout, because a step whose result is dropped would run again."""
@@ -156,6 +189,8 @@ class Runner:
             path, query = f"/v1/agents/{agent['id']}", {"incarnation": agent["incarnation"]}
             try:
                 await self._http.command("DELETE", path, query=query, once=True, timeout=4)
+            except ConflictError as error:
+                log.info("the registration has ended already: %s", error)
             except QuorateError as error:
                 log.warning("cannot deregister: %s", error)
 
@@ -180,11 +215,32 @@ class Runner:
                     return
                 if not isinstance(error, NotFoundError | ConflictError):
                     raise
-                log.warning("registering again: %s", error)
+                ending = error
+
             self._agent = None
+            if await self._is_replaced(agent):
+                name = self._registration["name"]
+                log.warning("stopping, because a newer worker has registered as %r", name)
+                return self.drain()
+
+            log.warning("registering again: %s", ending)
             _cancel_all(self._leases, self._calls)
             await asyncio.sleep(pause)
             pause = min(pause * 2, _REGISTER_PAUSE_MAX)
+
+    async def _is_replaced(self, agent: Json) -> bool:
+        """A poll gets the same refusal if the cluster has only given up on a silent worker."""
+        parse = partial(shaped, incarnation=int, spec=dict)
+        read = partial(self._http.json, "GET", f"/v1/agents/{agent['id']}", parse)
+        try:
+            current = await self._attempts.persist("read the registration", read)
+        except QuorateError as error:
+            log.debug("cannot read the registration: %s", error)
+            return False
+
+        # A cluster that was recreated may have given the id to another agent.
+        has_name = current["spec"].get("name") == self._registration["name"]
+        return bool(has_name and current["incarnation"] > agent["incarnation"])
 
     async def _poll_for_nothing(
         self, agent: Json, polling: asyncio.Task[None], paused: asyncio.Future[None]
@@ -199,7 +255,11 @@ class Runner:
                     paused.set_result(None)
 
     async def _register(self) -> Json:
-        return await register(self._client, self._registration)
+        parse = partial(shaped, id=int, incarnation=int)
+        query = self._client._scope()
+        return await self._http.json(
+            "POST", "/v1/agents", parse, self._registration, query=query, once=True
+        )
 
     async def _exchange(
         self, agent: Json, reports: Reports, paused_wait: float | None = None
@@ -216,12 +276,7 @@ class Runner:
         if paused_wait is not None:
             wait = paused_wait
             limits = dict.fromkeys(kinds, 0)
-        if not limits:
-            self._node_takes_limits = True  # it may have been upgraded by the next time
-        elif not self._node_takes_limits:
-            most, limits = min(limits.values()), {}
-            if most == 0:  # such an exchange would renew the leases that were left to expire
-                return await asyncio.sleep(wait)
+
         body = {
             "incarnation": agent["incarnation"],
             "max": most,
@@ -231,16 +286,8 @@ class Runner:
             "running": list(self._calls)[:_EXCHANGE_ITEMS_MAX],
         }
         path = f"/v1/agents/{agent['id']}/exchange"
-        try:
-            await self._receiver.exchange(
-                path, body, partial(self._accept, reports=reports), is_wanted
-            )
-        except QuorateError as error:
-            if not (limits and error.kind == "invalid"):
-                raise
-            self._node_takes_limits = False
-        else:
-            await asyncio.sleep(0)  # the new jobs claim their slots before the next poll
+        await self._receiver.exchange(path, body, partial(self._accept, reports=reports), is_wanted)
+        await asyncio.sleep(0)  # the new jobs claim their slots before the next poll
 
     async def _beat(self) -> None:
         """Shows that the worker is alive while it runs calls, even if no poll is open."""

@@ -14,8 +14,6 @@ from ._values import encode, shaped, without_none
 
 Overlap = Literal["allow", "skip", "queue", "cancel"]
 
-_LABEL_OVERLAP = "quorate.overlap"
-
 
 @dataclass(frozen=True)
 class Schedule:
@@ -37,13 +35,8 @@ class Schedule:
     @property
     def overlap(self) -> Overlap:
         """The treatment of a firing while the previous task is unfinished."""
-        rule: Overlap | None = self.record.get("overlap")
-        if rule:
-            return rule
-
-        # An older node has only the label, and reads any other value of it as the default.
-        rule = self.record["task"].get("labels", {}).get(_LABEL_OVERLAP)
-        return rule if rule in ("skip", "queue", "cancel") else "allow"
+        rule: Overlap = self.record["overlap"]
+        return rule
 
     @classmethod
     def parse(cls, record: dict[str, Any]) -> Self:

@@ -1,5 +1,6 @@
 """The client's side of sessions."""
 
+import asyncio
 import json
 import time
 from collections.abc import AsyncGenerator, Iterable
@@ -11,11 +12,16 @@ from typing import Any, Self, Unpack
 from ._durations import Duration, from_microseconds, invalid, milliseconds
 from ._errors import NotFoundError, QuorateError, TimedOutError
 from ._events import Event, read_events
+from ._stored import companions
+from ._stored.unpacking import Unpacker
 from ._submissions import Submissions
 from ._task_fields import SubmitOptions, task_fields
 from ._transport import segment
 from ._typed import decoder
 from ._values import encode, is_count, shaped, without_none
+
+# Seconds for which a node may work through the turns of a session that it deletes.
+_DELETE_WAIT = 10.0
 
 # Seconds for which a node holds a signal whose turn has yet to begin the wait.
 _SIGNAL_WAIT = 2.0
@@ -41,7 +47,8 @@ class SessionInfo:
     """A session's settings and sizes, its `current` turn, and the signals that this turn `awaits`.
 
     The events after `offset` belong to turns that have not ended. `turns` has the recent and the
-    next turns. In a listing, `awaits` and `turns` are empty.
+    next turns. In a listing, `awaits` and `turns` are empty. An `event_retention` of 0 means that
+    the events last as long as the session.
     """
 
     capability: str
@@ -82,12 +89,9 @@ class SessionInfo:
         )
 
     @property
-    def status(self) -> str | None:
-        """`idle`, `queued`, `running`, `waiting`, `retrying`, `paused` or `stopping`.
-
-        It is `None` if the node is too old to tell.
-        """
-        status: str | None = self.record.get("status")
+    def status(self) -> str:
+        """`idle`, `queued`, `running`, `waiting`, `retrying`, `paused` or `stopping`."""
+        status: str = self.record["status"]
         return status
 
 
@@ -174,9 +178,10 @@ class AsyncSession:
     ) -> SessionTicket:
         """Returns a ticket, with which a browser can use this session and nothing else.
 
-        `allow` has any of `events`, `send` and `stop`, and `signals` names the signals that the
+        `allow` has any of `events`, `queued`, `send` and `stop`. `queued` needs `events`, and shows
+        the messages of unfinished turns from any sender. `signals` names the signals that the
         holder may send. The ticket ends after `ttl`, which is a day at most, or with this client's
-        token. It needs feature level 27.
+        token.
         """
         body = without_none(
             ttl_ms=milliseconds("ttl", ttl),
@@ -197,7 +202,10 @@ class AsyncSession:
     ) -> Any:
         """Reads one value as the ended turns left it, or without a `key` a dict of them all.
 
-        `returns` is the type of each value. A session that does not exist has no values.
+        A value comes back as it was set, except that an instance of a class which this program has
+        not loaded becomes a dict. `returns` converts each value to that type. A session that does
+        not exist has no values.
+
         With `last`, the value must be a list, and only that many items from its end are read.
         """
         if not isinstance(key, str | None):
@@ -206,13 +214,25 @@ class AsyncSession:
             raise invalid("last", "an integer of 0 or more", last)
         if last is not None and key is None:
             raise QuorateError("`last` needs the `key` of a list", "invalid")
-        decode = decoder(Any if returns is None else returns)
+        decode = decoder(Any if returns is None else returns, is_stored=True)
 
+        payloads = await self._payloads(key, last)
         values = {}
-        for name, payload in (await self._payloads(key, last)).items():
+        for name, payload in payloads.items():
+            if name.startswith(companions.PREFIX):
+                continue
             data = await self._client._load(payload)
+            types = payloads.get(companions.key_of(name))
+            companion = await self._client._load(types) if types else None
+
             try:
-                values[name] = decode(json.loads(data))
+                form = json.loads(data)
+                if last is None:
+                    values[name] = decode(companions.restore(Unpacker(), form, companion))
+                else:
+                    values[name] = decode(
+                        companions.restore_items(Unpacker(), form, companion, last)
+                    )
             except ValueError as error:
                 detail = f"cannot decode the state's value {name!r}: {error}"
                 raise QuorateError(detail, "invalid") from None
@@ -227,7 +247,6 @@ class AsyncSession:
         the latest event. An offset that has expired raises an error of the kind `compacted`.
 
         `last_turns` starts with that many ended turns, up to 40, unless `after` has an offset.
-        It has no effect below feature level 27.
         """
         path = f"{self._path}/events"
         return read_events(self._http, path, self._client._scope(), after, follow, last_turns)
@@ -240,7 +259,7 @@ class AsyncSession:
     async def configure(
         self, *, idle_expiry: Duration | None = None, event_retention: Duration | None = None
     ) -> None:
-        """Changes the given settings of an existing session. An `idle_expiry` of 0 means never."""
+        """Changes the given settings of an existing session. A setting of 0 means no limit."""
         changes = _settings(idle_expiry, event_retention)
         scope = self._client._scope()
         await self._http.command("POST", f"{self._path}/settings", changes, query=scope, once=True)
@@ -249,29 +268,52 @@ class AsyncSession:
         self._settings = {name: changes.get(name, old) for name, old in self._settings.items()}
 
     async def delete(self, *, force: bool = False) -> None:
-        """Deletes the state and events. Unfinished turns are a conflict; `force` cancels them."""
+        """Deletes the state, the events, and the turns with their descendants.
+
+        Unfinished ones are a conflict, unless `force` cancels them.
+        """
         query = self._client._scope(force=bool(force))
-        await self._http.command("DELETE", self._path, query=query, once=True)
+        await self._http.command("DELETE", self._path, query=query, once=True, wait=_DELETE_WAIT)
 
     async def _payloads(self, key: str | None = None, last: int | None = None) -> dict[str, Any]:
+        """Reads all values, or one with its companion."""
+        read = self._read_pages if key is None else partial(self._read_key, key, last)
         deadline = time.monotonic() + self._http.timeout
         try:
-            while (payloads := await self._read_pages(key, last)) is None:
+            while (payloads := await read()) is None:
                 if time.monotonic() > deadline:
-                    detail = "the state changes faster than it can be read; read one key at a time"
+                    advice = "; read one key at a time" if key is None else ""
+                    detail = f"the state changes faster than it can be read{advice}"
                     raise TimedOutError(detail, "timeout")
         except NotFoundError:
             return {}
         return payloads
 
-    async def _read_pages(self, key: str | None, last: int | None) -> dict[str, Any] | None:
+    async def _read_page(self, **query: Any) -> dict[str, Any]:
+        scope = self._client._scope(**query)
+        return await self._http.json("GET", f"{self._path}/state", state_page, query=scope)
+
+    async def _read_key(
+        self, key: str, last: int | None, *, has_types: bool = False
+    ) -> dict[str, Any] | None:
+        """Returns `None` if a turn has ended between the reads of the value and its companion."""
+        count = companions.with_context(last) if has_types else last
+        value, types = await asyncio.gather(
+            self._read_page(key=key, last=count),
+            self._read_page(key=companions.key_of(key), last=last),
+        )
+
+        if types["values"] and last and not has_types:
+            return await self._read_key(key, last, has_types=True)
+        return value["values"] | types["values"] if value["offset"] == types["offset"] else None
+
+    async def _read_pages(self) -> dict[str, Any] | None:
         """Returns `None` if a turn has ended between two pages."""
-        read = partial(self._http.json, "GET", f"{self._path}/state", state_page)
-        first = page = await read(query=self._client._scope(key=key, last=last))
+        first = page = await self._read_page()
 
         payloads = dict(first["values"])
         while cursor := page.get("cursor"):
-            page = await read(query=self._client._scope(cursor=cursor))
+            page = await self._read_page(cursor=cursor)
             if page["offset"] != first["offset"]:
                 return None
             payloads |= page["values"]
@@ -290,7 +332,7 @@ class Sessions(Submissions):
         """Returns a session's handle, without a request. The session exists from its first message.
 
         The settings go with each message. The session is deleted after `idle_expiry` without an
-        unfinished turn, and keeps its events for `event_retention`.
+        unfinished turn, and keeps its events for `event_retention`. By default, nothing expires.
         """
         if not isinstance(capability, str):
             raise invalid("capability", "a string", capability)

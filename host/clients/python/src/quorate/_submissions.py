@@ -15,7 +15,6 @@ from . import _trace
 from ._connection import Connection
 from ._durations import Duration, invalid
 from ._errors import QuorateError, SubmitManyError, from_problem
-from ._feature import Feature
 from ._merger import BATCH_BYTES, BATCH_ITEMS_MAX, BatchRoute, Merger
 from ._task_fields import SubmitOptions, task_fields
 from ._values import Payload, Task, encode, shaped
@@ -98,33 +97,20 @@ class Submissions(Connection):
         """Returns the id, and also the task if the node saw it end within `hold` seconds."""
         key = uuid.uuid4().hex if key is None else key
         task = await self._task(spec, encode(input), key, retry_until=retry_until)
-        if hold <= 0 or task["idempotency_key"] is None or not self._holding.is_usable:
+        if hold <= 0 or task["idempotency_key"] is None:
             return await self._submit_merged(task, retry_until), None
 
         query = self._scope(wait_ms=round(hold * 1000))
-        try:
-            return await self._http.json(
-                "POST",
-                "/v1/tasks",
-                _held,
-                task,
-                query=query,
-                to_leader=True,
-                linger=hold,
-                retry_until=retry_until,
-            )
-        except QuorateError as error:
-            if error.kind != "invalid":
-                raise
-
-        # If the task itself is valid, an older node has refused the parameter.
-        id = await self._submit_merged(task, retry_until)
-        self._holding.on_refused()
-        return id, None
-
-    @cached_property
-    def _holding(self) -> Feature:
-        return Feature()
+        return await self._http.json(
+            "POST",
+            "/v1/tasks",
+            _held,
+            task,
+            query=query,
+            to_leader=True,
+            linger=hold,
+            retry_until=retry_until,
+        )
 
     async def _submit_merged(self, task: dict[str, Any], retry_until: float = math.inf) -> str:
         parse = partial(shaped, id=str, existed=bool)

@@ -5,7 +5,7 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any, TypedDict
 
-from ._durations import Duration, invalid, milliseconds, timestamp, warn_of_type
+from ._durations import Duration, invalid, milliseconds, timestamp
 from ._json_form import json_form
 from ._routing import work_fields
 from ._values import without_none
@@ -101,10 +101,8 @@ def task_fields(
 def _fields(fields: Any) -> dict[str, Any]:
     if hasattr(fields, "keys"):
         return {**fields}
-    if fields:
-        raise invalid("fields", "a mapping", fields)
     if fields is not None:
-        warn_of_type("fields", "a mapping", fields, "None")
+        raise invalid("fields", "a mapping", fields)
     return {}
 
 

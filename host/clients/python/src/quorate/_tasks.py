@@ -6,19 +6,26 @@ import time
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
-from functools import cached_property, partial
+from functools import cached_property
 from typing import Any, Self, Unpack
 
 from ._deadline import Deadline
 from ._durations import Duration, invalid, limit, milliseconds
-from ._errors import NotFoundError, PermanentError, QuorateError, TaskFailedError, TimedOutError
+from ._errors import (
+    NotFoundError,
+    OutputRestartedError,
+    PermanentError,
+    QuorateError,
+    TaskFailedError,
+    TimedOutError,
+)
 from ._events import Event, read_events
 from ._submissions import Submissions
 from ._task_fields import SubmitOptions, names, task_fields
 from ._transport import segment
 from ._turn import SessionId, current_turn
 from ._values import Payload, RunInfo, Task, from_inline, shaped
-from ._waits import Waits, finished_task
+from ._waits import Waits
 
 # Seconds for which one node may work through the tasks that match a filter.
 _BULK_WAIT = 10.0
@@ -26,6 +33,8 @@ _BULK_WAIT = 10.0
 _HELD_RUNS_MAX = 4
 # Seconds for which a node holds a submission. Until then, the client does not know the task's id.
 _SUBMISSION_HOLD = 1.0
+# Seconds for which a node holds a cancel, until it knows whether a running task is a workflow.
+_CANCEL_HOLD = 4.0
 
 
 @dataclass(frozen=True)
@@ -40,8 +49,8 @@ class Progress:
 class OutputChunk:
     """Bytes of a task's output, which start at `offset` within the output of one `attempt`.
 
-    An `offset` of 0 after earlier chunks means that a new attempt has started over. `text` has the
-    characters that end in this chunk, with U+FFFD for bytes that are not UTF-8.
+    With `restarts`, an `offset` of 0 after earlier chunks means that a new attempt has started over.
+    `text` has the characters that end in this chunk, with U+FFFD for bytes that are not UTF-8.
     """
 
     data: bytes
@@ -97,20 +106,26 @@ class Tasks(Submissions):
     async def wait(self, id: str, *, timeout: Duration | None = None) -> Task:
         """Waits until a task has ended in any way. The task goes on after a timeout.
 
-        A client's concurrent waits share at most 14 requests, each for up to 10,000 tasks. At a
-        node of an earlier release, the client watches 32 tasks and polls for the others.
+        If its run is failing or paused, that is logged once, and named in a `TimedOutError`.
+
+        A client's concurrent waits share at most 14 requests, each for up to 10,000 tasks.
         """
         return await self._wait(id, limit("timeout", timeout))
 
     async def _wait(self, id: str, timeout: float, elapsed: float = 0) -> Task:
-        try:
-            async with asyncio.timeout(timeout - elapsed):
-                await self._refuse_deadlock(id)
-                return await self._waits.wait(id)
-        except QuorateError:
-            raise
-        except TimeoutError:
-            raise TimedOutError(f"task {id} has not ended after {timeout:g} s", "timeout") from None
+        with self._waits.failing_runs() as runs, runs.watching(id) as watched:
+            try:
+                async with asyncio.timeout(timeout - elapsed):
+                    await self._refuse_deadlock(id)
+                    return await self._waits.wait(id)
+            except QuorateError:
+                raise
+            except TimeoutError:
+                detail = f"task {id} has not ended after {timeout:g} s"
+
+            if failure := await runs.explain(watched):
+                detail += f": {failure}"
+            raise TimedOutError(detail, "timeout")
 
     async def _refuse_deadlock(self, id: str) -> None:
         """Raises if the caller is the turn that has to end before the task `id` can."""
@@ -172,21 +187,30 @@ class Tasks(Submissions):
 
         return await self._result_of(task, deadline)
 
-    async def follow(self, id: str) -> AsyncGenerator[OutputChunk, None]:
+    async def follow(self, id: str, *, restarts: bool = False) -> AsyncGenerator[OutputChunk, None]:
         """Iterates over a task's output while it runs, and resumes at any node.
 
         Ends when the task has completed, and raises `TaskFailedError` if it ends in another way.
         The chunks of the last attempt add up to the result, also for a reader that comes late.
+
+        Raises `OutputRestartedError` if a new attempt starts over after the first chunk. With
+        `restarts`, the iteration goes on, and you discard what you have at each `offset` of 0.
 
         The leader keeps only the last 1 MiB of a running task's output. A reader that starts or
         falls further behind gets nothing more until the task completes or starts over.
         """
 
         def parse(name: str, _: str, data: Any) -> tuple[bytes, int, int] | Task | None:
+            if name == "task" and (task := Task.parse(data)).finished:
+                return task
             if name != "output":
-                return finished_task(name, _, data)
+                return None
+
             shaped(data, attempt=int, offset=int)
             return from_inline(data["chunk"]), data["attempt"], data["offset"]
+
+        if not isinstance(restarts, bool):
+            raise invalid("restarts", "a bool", restarts)
 
         await self._refuse_deadlock(id)
         position: dict[str, int] = {}
@@ -195,6 +219,8 @@ class Tasks(Submissions):
         async with aclosing(events):
             while not isinstance(event := await anext(events), Task):
                 data, attempt, offset = event
+                if offset == 0 and position.get("offset") and not restarts:
+                    raise _restarted(id, attempt)
                 if offset == 0:
                     decoder.reset()
                 position.update(attempt=attempt, offset=offset + len(data))
@@ -251,8 +277,6 @@ class Tasks(Submissions):
         `waiting=True` selects the tasks that wait for a signal, child, sleep or dependency, whose
         `state` is `queued`. `waiting=False` leaves them out. `key` finds the task that was submitted
         with this idempotency key. `paused` selects the runs that have paused after a failure.
-
-        A node of an earlier release refuses `waiting` as `invalid`.
         """
         if limit is not None and (not isinstance(limit, int) or limit < 0):
             raise invalid("limit", "an integer of at least 0", limit)
@@ -269,10 +293,11 @@ class Tasks(Submissions):
     async def cancel(self, id: str, *, grace: Duration | None = None) -> None:
         """Cancels a task, and its children unless they are detached.
 
-        With `grace`, a workflow's handler gets `Cancelled`, and has that long to compensate.
+        A workflow's handler gets `Cancelled`, and may compensate. `grace` limits the time for that,
+        and `grace=0` ends the run at once.
         """
         path, query = f"/v1/tasks/{segment(id)}/cancel", {"grace_ms": milliseconds("grace", grace)}
-        await self._http.command("POST", path, query=query, once=True)
+        await self._http.command("POST", path, query=query, once=True, linger=_CANCEL_HOLD)
 
     async def cancel_all(
         self,
@@ -329,20 +354,17 @@ class Tasks(Submissions):
             "POST", "/v1/tasks:retry", parse, query=query, once=True, wait=_BULK_WAIT
         )
 
-    async def remove(self, id: str, *, tree: bool = False) -> None:
-        """Removes a finished task's record, along with its idempotency key.
+    async def remove(self, id: str, *, tree: bool = True) -> None:
+        """Removes a finished task and all of its descendants, and frees their idempotency keys.
 
-        `tree` also removes all of its descendants, and raises `ConflictError` if any is unfinished.
+        Raises `ConflictError` if any of them is unfinished. `tree=False` keeps the descendants.
         """
         if not isinstance(tree, bool):
             raise invalid("tree", "a bool", tree)
 
         path = f"/v1/tasks/{segment(id)}"
-        if tree:
-            parse = partial(shaped, count=int)
-            await self._http.json("DELETE", f"{path}/tree", parse, once=True, wait=_BULK_WAIT)
-        else:
-            await self._http.command("DELETE", path, once=True)
+        query = {} if tree else {"tree": "false"}
+        await self._http.command("DELETE", path, query=query, once=True, wait=_BULK_WAIT)
 
 
 def _filters(
@@ -365,7 +387,7 @@ def _filters(
 
 
 def _only_if(name: str, is_set: bool) -> bool | None:
-    """Leaves out a filter that is off, which an older node would refuse."""
+    """Leaves out a filter that is off, because the API reads `false` as the opposite filter."""
     if not isinstance(is_set, bool):
         raise invalid(name, "a bool", is_set)
     return True if is_set else None
@@ -375,6 +397,14 @@ def _progress(answer: Any) -> Progress | None:
     if (progress := answer["progress"]) is None:
         return None
     return Progress(progress["done_ppm"] / 1_000_000, progress["note"])
+
+
+def _restarted(id: str, attempt: int) -> OutputRestartedError:
+    detail = (
+        f"attempt {attempt} of task {id} has started its output over; discard what you have read,"
+        " and follow the task again or pass `restarts=True`"
+    )
+    return OutputRestartedError(detail, "restarted")
 
 
 def _completed(task: Task) -> Task:

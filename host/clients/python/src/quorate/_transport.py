@@ -41,8 +41,9 @@ CONNECTED = "connected"
 # The answers of a node that cannot reach the servers that a request needs.
 OUTAGE_STATUSES = (503, 504)
 
-# Selects the shape of responses. A node that is too old to know the header ignores it.
+# Without this header, a node of 0.1.0 leaves out fields such as a task's `session`.
 _API_VERSION = "2"
+_OCTET_STREAM = "application/octet-stream"
 _CONNECT_TIMEOUT = 2.0
 # Seconds until a stream's headers are due. Each failure in a row adds as much.
 _STREAM_HEAD_WAIT = 2.0
@@ -137,6 +138,11 @@ class Transport:
             await session.close()
 
     @property
+    def target(self) -> object:
+        """Equal for the clients of one cluster and namespace."""
+        return frozenset(self._config.urls), self.namespace
+
+    @property
     def preferred(self) -> int:
         """The node that the next request tries first."""
         return self._preferred
@@ -228,25 +234,24 @@ class Transport:
         """Expects an agent's reply."""
 
         async def read(node: int, response: aiohttp.ClientResponse) -> bytes:
-            return await (await self._reply(node, response)).read()
+            reply = await response.read()
+            is_reply = response.status == 200 and response.content_type == _OCTET_STREAM
+            if not is_reply or self._is_foreign(node, response):
+                raise foreign(response.status, reply)
+            return reply
 
         return await self._send("POST", path, data, read, call=True, **options)
 
     async def open_call(self, path: str, data: bytes, **options: Any) -> aiohttp.ClientResponse:
-        """Expects an agent's reply, and leaves it to the caller to read and close."""
+        """Expects an agent's reply as events, and leaves it to the caller to read and close."""
 
         async def read(node: int, response: aiohttp.ClientResponse) -> aiohttp.ClientResponse:
-            is_events = response.status == 200 and response.content_type == _sse.CONTENT_TYPE
-            return response if is_events else await self._reply(node, response)
+            if response.status != 200 or response.content_type != _sse.CONTENT_TYPE:
+                raise foreign(response.status, await response.read())
+            return response
 
         headers = {"quorate-reply": "events"}
         return await self._send("POST", path, data, read, call=True, headers=headers, **options)
-
-    async def _reply(self, node: int, response: aiohttp.ClientResponse) -> aiohttp.ClientResponse:
-        is_reply = response.status == 200 and response.content_type == "application/octet-stream"
-        if not is_reply or self._is_foreign(node, response):
-            raise foreign(response.status, await response.read())
-        return response
 
     def _is_foreign(self, node: int, response: aiohttp.ClientResponse) -> bool:
         """Recognizes a proxy's answer where the body proves nothing."""
@@ -397,7 +402,6 @@ class Transport:
         patient: Callable[[], bool] = lambda: False,
         ends: bool = False,
         body: Callable[[], object] | None = None,
-        final: Container[int | None] = (),
         greeting_wait: float | None = None,
     ) -> AsyncGenerator[T, None]:
         """Yields what `parse` makes of each server-sent event's name, id and data, except `None`.
@@ -405,7 +409,7 @@ class Transport:
         Reconnects with the current `query`, in which the caller keeps its position. Gives up when
         no node has served the stream for the timeout, unless it is `patient` by then. A stream that
         `ends` is resumed only if it was cut short. With `body`, each attempt posts what that
-        function returns. A status in `final` is not retried, even from a proxy.
+        function returns.
 
         Raises `BufferedError` if a body has not started `greeting_wait` seconds after its headers.
         """
@@ -446,7 +450,7 @@ class Transport:
                 error: QuorateError = UnavailableError("the node ended the stream", "unavailable")
             except QuorateError as problem:
                 self._check_token(used, problem)
-                if not problem.transient or problem.status in final:
+                if not problem.transient:
                     raise
                 error = problem
             except NETWORK_ERRORS as cause:

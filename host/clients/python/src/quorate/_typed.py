@@ -1,4 +1,8 @@
-"""Converts parsed JSON to the type that an annotation names. `_json_form` is the inverse."""
+"""Converts parsed JSON to the type that an annotation names. `_json_form` is the inverse.
+
+A step's result or a value of the state may be more than JSON. Its parts that have the annotated
+type already stay as they are.
+"""
 
 import collections
 import dataclasses
@@ -34,6 +38,8 @@ Decoder = Callable[[Any], Any]
 # Takes a value and its path, such as `items[2].price`. The path of the whole value is empty.
 _Convert = Callable[[Any, str], Any]
 
+JSON_TYPES = frozenset([dict, list, str, int, float, bool, types.NoneType])
+
 _QUALIFIERS = (typing.Annotated, typing.Final, typing.Required, typing.NotRequired)
 _ABSTRACT: dict[type, type] = {
     abc.Iterable: list,
@@ -52,19 +58,20 @@ class Mismatch(ValueError):
     """A value does not have the annotated type. The message names the field."""
 
 
-def decoder(annotation: object) -> Decoder:
+def decoder(annotation: object, *, is_stored: bool = False) -> Decoder:
     """Returns a function that converts parsed JSON to `annotation`, or raises `Mismatch`.
 
-    Raises `TypeError` if values of this type cannot be decoded.
+    Raises `TypeError` if values of this type cannot be decoded. If the value `is_stored` with its
+    types, the annotation may also have classes without a JSON form, such as `bytes`.
     """
-    built = _build(annotation, {})
+    built = _build(annotation, {}, is_stored)
     if isinstance(built, str):
         raise TypeError(built)
     return built.decode
 
 
 def result_decoder(function: object) -> Decoder | None:
-    """Returns the decoder of a function's return annotation, or `None` to keep the JSON form.
+    """Returns the decoder of a function's return annotation, or `None` to convert nothing.
 
     An annotation that names only types of the `json` module is not enforced: programs rely on
     getting a list for a tuple, and their annotations need not be right.
@@ -95,10 +102,10 @@ class _Built(typing.NamedTuple):
     beyond_json: bool
 
 
-def _build(annotation: object, local_types: LocalTypes) -> _Built | str:
+def _build(annotation: object, local_types: LocalTypes, is_stored: bool = False) -> _Built | str:
     """Returns the reason if there is no decoder, so that a refusal is cached too."""
     # `A | B` equals `B | A`, but their order breaks ties, so the text is part of the key.
-    key = (annotation, tuple(local_types.items()), repr(annotation))
+    key = (annotation, tuple(local_types.items()), is_stored, repr(annotation))
     try:
         hash(key)
     except TypeError:
@@ -109,9 +116,9 @@ def _build(annotation: object, local_types: LocalTypes) -> _Built | str:
 # The keys hold types and never functions. The bound is for classes that are defined per call.
 @functools.lru_cache(maxsize=512)
 def _build_cached(
-    annotation: object, local_types: tuple[tuple[str, Any], ...], text: str
+    annotation: object, local_types: tuple[tuple[str, Any], ...], is_stored: bool, text: str
 ) -> _Built | str:
-    builder = _Builder(dict(local_types))
+    builder = _Builder(dict(local_types), is_stored)
     try:
         convert = builder.build(annotation)
     except TypeError as error:
@@ -123,8 +130,9 @@ def _build_cached(
 class _Builder:
     """Builds the converter of one annotation."""
 
-    def __init__(self, local_types: LocalTypes) -> None:
+    def __init__(self, local_types: LocalTypes, is_stored: bool) -> None:
         self._local_types = local_types
+        self._is_stored = is_stored
         self._named: list[tuple[Any, _Convert]] = []
         # Whether the annotation has a type that `json.dumps` refuses and `json_form` accepts.
         self.beyond_json = False
@@ -150,7 +158,7 @@ class _Builder:
 
         if not isinstance(origin, type) or issubclass(origin, Opaque):
             raise TypeError(f"{_name(annotation)} is not supported")
-        return self._class(annotation, _ABSTRACT.get(origin, origin))
+        return _keeping(origin, self._class(annotation, _ABSTRACT.get(origin, origin)))
 
     def _class(self, annotation: Any, cls: Any) -> _Convert:
         arguments = get_args(annotation)
@@ -184,6 +192,8 @@ class _Builder:
         if dataclasses.is_dataclass(cls):
             self.beyond_json = True
             return self._recursive(annotation, self._dataclass)
+        if self._is_stored and cls is not abc.Callable:
+            return _scalar(f"a {cls.__name__}", _only)
         raise TypeError(f"{_name(annotation)} is not supported")
 
     def _recursive(self, annotation: Any, build: Callable[[Any], _Convert]) -> _Convert:
@@ -213,6 +223,8 @@ class _Builder:
                 except Mismatch as failure:
                     failures.append(failure)
 
+            if any(match is value for match in matches):
+                return value
             if len(matches) > 1:
                 return max(matches, key=lambda match: _fit(match, value))
             if matches:
@@ -247,14 +259,15 @@ class _Builder:
         convert_key = self.build(key_type)
         convert_item = self.build(item_type)
 
-        def key_of(text: str, path: str) -> Any:
+        def key_of(key: Any, path: str) -> Any:
             try:
-                return convert_key(text, path)
+                return convert_key(key, path)
             except Mismatch as failure:
                 # JSON writes a number, a boolean or null as a string when it is a key.
                 try:
-                    return convert_key(json.loads(text), path)
-                except ValueError:
+                    other = json.loads(key) if isinstance(key, str) else json.dumps(key)
+                    return convert_key(other, path)
+                except (TypeError, ValueError):
                     raise Mismatch(f"the key of {failure}") from None
 
         def convert(value: Any, path: str) -> Any:
@@ -325,13 +338,50 @@ def _unchanged(value: Any, path: str) -> Any:
     return value
 
 
+def _keeping(cls: Any, convert: _Convert) -> _Convert:
+    """Extends a converter of JSON to restored values."""
+    generic = getattr(cls, "__pydantic_generic_metadata__", {}).get("origin")
+    is_typed_dict = hasattr(cls, "__required_keys__")
+    is_container = cls in _ABSTRACT or issubclass(cls, dict | list | tuple | set | frozenset)
+
+    def keep(value: Any, path: str) -> Any:
+        if type(value) in JSON_TYPES:
+            return convert(value, path)
+
+        # `isinstance` refuses a `TypedDict`.
+        is_instance = isinstance(value, generic or (dict if is_typed_dict else cls))
+        if is_instance and not (is_container and isinstance(value, abc.Collection)):
+            return value
+
+        content = _content(value, path)
+        converted = convert(content, path)
+        return value if is_instance and converted in (value, content) else converted
+
+    return keep
+
+
+def _content(value: Any, path: str) -> Any:
+    """The JSON form of a restored value's outermost level."""
+    if isinstance(value, dict):
+        return dict(value)
+    if isinstance(value, list | tuple | set | frozenset | collections.deque):
+        return list(value)
+    if dataclasses.is_dataclass(value) and not is_pydantic(type(value)):
+        names = [field.name for field in dataclasses.fields(value) if hasattr(value, field.name)]
+        return {name: getattr(value, name) for name in names}
+
+    return json.loads(json.dumps(_plain(value, path)))
+
+
 def _one_of(options: abc.Collection[Any]) -> _Convert:
     forms = [(json_form(option), option) for option in options]
     expected = " or ".join(_show(json.loads(json.dumps(form))) for form, _ in forms)
 
     def convert(value: Any, path: str) -> Any:
         for form, option in forms:
-            if form == value and isinstance(form, bool) == isinstance(value, bool):
+            if option is value or (
+                form == value and isinstance(form, bool) == isinstance(value, bool)
+            ):
                 return option
         raise _must_be(path, expected, value)
 
@@ -438,7 +488,7 @@ def _parse_integer(cls: Any, value: Any) -> Any:
     return cls(value)
 
 
-def _parse_duration(cls: Any, value: Any) -> Any:
+def parse_duration(cls: Any, value: Any) -> Any:
     if not isinstance(value, str):
         return cls(seconds=_only(value, int, float))
 
@@ -469,7 +519,7 @@ _SCALARS: list[tuple[type, str, Callable[[Any, Any], Any]]] = [
     (datetime, "an ISO 8601 date and time", _parse_iso),
     (date, "an ISO 8601 date", _parse_iso),
     (time, "an ISO 8601 time", _parse_iso),
-    (timedelta, "an ISO 8601 duration or a number of seconds", _parse_duration),
+    (timedelta, "an ISO 8601 duration or a number of seconds", parse_duration),
     (UUID, "a UUID", lambda cls, value: cls(_only(value, str))),
     (Decimal, "a decimal number", lambda cls, value: cls(str(_only(value, str, int, float)))),
 ]
@@ -481,11 +531,14 @@ def _model(annotation: Any) -> _Convert:
         raise TypeError("BaseModel has no fields; name a subclass")
 
     adapter = pydantic.TypeAdapter(annotation)
-    # A model whose aliases do not validate is encoded by field name. This needs pydantic 2.11.
-    by_name = "by_name" in inspect.signature(adapter.validate_json).parameters
-    options = {"by_alias": True, "by_name": True} if by_name else {}
+    options = _by_name(adapter)
 
     def convert(value: Any, path: str) -> Any:
+        if not _is_plain(value):
+            with suppress(Exception):
+                return adapter.validate_python(value, **options)
+            value = _plain(value, path)
+
         try:
             # A strict model accepts a string for a date only in JSON mode.
             return adapter.validate_json(json.dumps(value), **options)
@@ -496,6 +549,30 @@ def _model(annotation: Any) -> _Convert:
             raise _not_valid(path, annotation, error) from error
 
     return convert
+
+
+def validate_python(cls: Any, value: Any) -> Any:
+    adapter = importlib.import_module("pydantic").TypeAdapter(cls)
+    return adapter.validate_python(value, **_by_name(adapter))
+
+
+def _by_name(adapter: Any) -> dict[str, bool]:
+    """A model whose aliases do not validate is encoded by field name. This needs pydantic 2.11."""
+    is_supported = "by_name" in inspect.signature(adapter.validate_json).parameters
+    return {"by_alias": True, "by_name": True} if is_supported else {}
+
+
+def _is_plain(value: Any) -> bool:
+    if type(value) is dict:
+        return all(type(key) is str and _is_plain(item) for key, item in value.items())
+    return all(map(_is_plain, value)) if type(value) is list else type(value) in JSON_TYPES
+
+
+def _plain(value: Any, path: str) -> Any:
+    try:
+        return json_form(value)
+    except (TypeError, ValueError) as error:
+        raise Mismatch(f"{_subject(path)} is invalid: {error}") from None
 
 
 def _model_mismatch(path: str, error: dict[str, Any]) -> Mismatch:

@@ -3,6 +3,7 @@
 import base64
 import functools
 import json
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -13,9 +14,10 @@ from ._json_form import Opaque, json_form
 
 T = TypeVar("T")
 
-LABEL_FAIRNESS_KEY = "quorate.fairness-key"
 # A larger value travels as a blob.
 INLINE_BYTES_MAX = 64 << 10
+# The end of a key that may have been a number, a boolean or `None`.
+_CONVERTED_KEY = re.compile(r'":(?:(?<=\d":)|(?<=true":)|(?<=false":)|(?<=null":))')
 
 
 @dataclass(frozen=True)
@@ -57,11 +59,20 @@ def to_json(value: object, **style: Any) -> str:
     # Most values need no conversion, and the encoder alone is much faster.
     encoder = _encoder(**style)
     try:
-        return encoder.encode(value)
+        text = encoder.encode(value)
+        if _CONVERTED_KEY.search(text):
+            json.loads(text, object_pairs_hook=_check_keys)
+        return text
     except (ValueError, TypeError):
         pass
 
     return encoder.encode(json_form(value))
+
+
+def _check_keys(members: list[tuple[str, Any]]) -> None:
+    """The encoder writes the keys 1 and "1" alike, and a reader would keep only one of them."""
+    if len(dict(members)) < len(members):
+        raise ValueError("a key is repeated")
 
 
 @functools.cache
@@ -114,11 +125,6 @@ def tail(items: list[T], count: int) -> list[T]:
 
 def without_none(**fields: Any) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None}
-
-
-def fairness_key_of(spec: dict[str, Any]) -> str | None:
-    """An older node has only the label."""
-    return spec.get("fairness_key") or spec.get("labels", {}).get(LABEL_FAIRNESS_KEY) or None
 
 
 @dataclass(frozen=True)
@@ -176,7 +182,8 @@ class RunInfo:
     """How a run is doing. `version` is that of the worker of its latest attempt.
 
     `pauses` tells whether its handler pauses on failure. `paused` is the time since which it is
-    paused, if it is; the task's `state` is then `retrying`, and its `error` says why.
+    paused, if it is; the task's `state` is then `retrying`, and its `error` says why. With
+    `until_retry`, resuming could repeat an effect, so only `retry` does that.
 
     `stored_outside_steps` counts the stored events that no step emitted. `suspended` is the time at
     which the run began to wait, while it does.
@@ -189,6 +196,7 @@ class RunInfo:
     cancel: CancelPhase | None
     stored_outside_steps: int
     suspended: datetime | None = None
+    until_retry: bool = False
 
     @classmethod
     def _of(cls, task: dict[str, Any]) -> Self | None:
@@ -210,6 +218,7 @@ class RunInfo:
             cancel=cancel,
             stored_outside_steps=run.get("stored_outside_steps", 0),
             suspended=from_microseconds(run["suspended"]) if run.get("suspended") else None,
+            until_retry=run.get("until_retry", False),
         )
 
 
@@ -234,7 +243,8 @@ class Task:
     @property
     def fairness_key(self) -> str | None:
         """The key by which the task shares slots with the others of its priority."""
-        return fairness_key_of(self.record["spec"])
+        key: str | None = self.record["spec"].get("fairness_key")
+        return key
 
     @property
     def session(self) -> str | None:

@@ -14,6 +14,7 @@ import asyncio
 import contextvars
 import copy
 import itertools
+import time
 from collections.abc import Callable
 from contextlib import aclosing
 from dataclasses import dataclass, field
@@ -21,7 +22,6 @@ from functools import partial
 from typing import Any
 
 from ._errors import QuorateError, from_problem
-from ._feature import REFUSALS, Feature
 from ._sse import BufferedError
 from ._transport import Transport
 from ._values import Task, shaped
@@ -36,6 +36,8 @@ _GREETING_WAIT = 0.5
 _BUFFERED_WAIT_MAX = 0.25
 # A request for one task ends with that task, so it only has to end before it counts as silent.
 _BUFFERED_LONE_WAIT_MAX = 20.0
+# Seconds after a buffered response until a long request is tried again.
+_BUFFERED_PERIOD = 60.0
 # The API's limit on a request. Further waits stay in the pool for the next free lane.
 _IDS_MAX = 10_000
 _RETRY_PAUSE = 0.25
@@ -43,10 +45,24 @@ _RETRY_PAUSE = 0.25
 _ABORT_DELAY = 0.1
 
 
+class Buffering:
+    """Remembers for a while that a proxy has buffered a response."""
+
+    def __init__(self) -> None:
+        self._expected_until = 0.0
+
+    @property
+    def is_expected(self) -> bool:
+        return time.monotonic() < self._expected_until
+
+    def on_detected(self) -> None:
+        self._expected_until = time.monotonic() + _BUFFERED_PERIOD
+
+
 @dataclass(eq=False)
 class _Wait:
     id: str
-    outcome: asyncio.Future[Task | None]
+    outcome: asyncio.Future[Task]
     request: "_Request | None" = None
     unreadable_since: float | None = None
 
@@ -76,11 +92,10 @@ class WaitLanes:
     """The waits of one event loop. Calls `on_idle` when it has no wait and no request left."""
 
     def __init__(
-        self, http: Transport, route: Feature, streaming: Feature, on_idle: Callable[[], object]
+        self, http: Transport, buffering: Buffering, on_idle: Callable[[], object]
     ) -> None:
         self._http = http
-        self._route = route
-        self._streaming = streaming
+        self._buffering = buffering
         self._on_idle = on_idle
         self._loop = asyncio.get_running_loop()
         self._callers = 0
@@ -89,8 +104,7 @@ class WaitLanes:
         self._requests: dict[int, _Request] = {}
         self._is_dispatch_due = False
 
-    async def wait(self, id: str) -> Task | None:
-        """Returns `None` if the node, or a proxy, refuses the route."""
+    async def wait(self, id: str) -> Task:
         # A wait never joins an open request, whose answer may be older than a retry of the task.
         wait = _Wait(id, self._loop.create_future())
         self._callers += 1
@@ -146,9 +160,6 @@ class WaitLanes:
         for wait in unanswered:
             if error is None:
                 wait.unreadable_since = None
-            elif isinstance(error, QuorateError) and error.status in REFUSALS:
-                self._route.on_refused()
-                wait.outcome.set_result(None)
             else:
                 wait.outcome.set_exception(copy.copy(error))
 
@@ -162,7 +173,7 @@ class WaitLanes:
 
     async def _send(self, request: _Request, seconds: float) -> None:
         greeting_wait = None
-        if self._streaming.is_usable:
+        if not self._buffering.is_expected:
             greeting_wait = _GREETING_WAIT
         elif len(request.waits) == 1:
             seconds = min(seconds, _BUFFERED_LONE_WAIT_MAX)
@@ -184,13 +195,7 @@ class WaitLanes:
 
         earliest_repeat = self._loop.time() + min(seconds, _RETRY_PAUSE)
         events = self._http.events(
-            "/v1/tasks:wait",
-            {},
-            _answer,
-            body=body,
-            ends=True,
-            final=REFUSALS,
-            greeting_wait=greeting_wait,
+            "/v1/tasks:wait", {}, _answer, body=body, ends=True, greeting_wait=greeting_wait
         )
         try:
             async with aclosing(events):
@@ -201,7 +206,7 @@ class WaitLanes:
                         self._settle(wait, outcome)
         except BufferedError:
             # The waits return to the pool, as if the request had expired.
-            self._streaming.on_refused()
+            self._buffering.on_detected()
 
         # A node that is shutting down ends every request at once.
         if request.waits:

@@ -1,67 +1,52 @@
-"""Waits for tasks to end: in shared requests, or one by one at an older node."""
+"""Waits for tasks to end, in the shared requests of each event loop."""
 
 import asyncio
 import re
-from contextlib import aclosing
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
-from typing import Any
 
-from ._feature import Feature
+from ._failing_runs import FailingRuns
 from ._transport import Transport, segment
 from ._values import Task
-from ._wait_lanes import WaitLanes
+from ._wait_lanes import Buffering, WaitLanes
 
-# Each watched task takes a connection and one of the node's streams. Further waits poll.
-_WATCHES_MAX = 32
-# A malformed id would fail a shared request, and another spelling would not match its answer.
 _CANONICAL_ID = re.compile("t[0-9a-f]{16}")
 
 
 class Waits:
     def __init__(self, http: Transport) -> None:
         self._http = http
-        self._shared_route = Feature()
-        # Unusable for a while after a proxy has buffered a response.
-        self._streaming = Feature()
+        self._buffering = Buffering()
         # Futures belong to one event loop.
         self._lanes: dict[asyncio.AbstractEventLoop, WaitLanes] = {}
-        self._watches = 0
+        self._failing_runs: dict[asyncio.AbstractEventLoop, FailingRuns] = {}
+
+    @contextmanager
+    def failing_runs(self) -> Iterator[FailingRuns]:
+        loop = asyncio.get_running_loop()
+        if loop not in self._failing_runs:
+            self._failing_runs[loop] = FailingRuns(self._http)
+
+        runs = self._failing_runs[loop]
+        try:
+            yield runs
+        finally:
+            if not runs.callers:
+                self._failing_runs.pop(loop, None)
 
     async def wait(self, id: str) -> Task:
-        path = f"/v1/tasks/{segment(id)}"
-        pause = 0.1
-        while True:
-            if task := await self._wait_shared(id):
-                return task
-            if self._watches < _WATCHES_MAX:
-                return await self._watch(path)
-
-            await asyncio.sleep(pause := min(pause * 2, 2))
-            if (task := await self._http.json("GET", path, Task.parse)).finished:
-                return task
-
-    async def close(self) -> None:
-        if lanes := self._lanes.get(asyncio.get_running_loop()):
-            await lanes.close_answered()
-
-    async def _wait_shared(self, id: str) -> Task | None:
-        if not (self._shared_route.is_usable and _CANONICAL_ID.fullmatch(str(id))):
-            return None
+        # A malformed id would fail a shared request, and another spelling would not match its answer.
+        if not _CANONICAL_ID.fullmatch(str(id)):
+            task = await self._http.json("GET", f"/v1/tasks/{segment(id)}", Task.parse)
+            id = task.id
 
         loop = asyncio.get_running_loop()
         if loop not in self._lanes:
             forget = partial(self._lanes.pop, loop)
-            self._lanes[loop] = WaitLanes(self._http, self._shared_route, self._streaming, forget)
+            self._lanes[loop] = WaitLanes(self._http, self._buffering, forget)
         return await self._lanes[loop].wait(id)
 
-    async def _watch(self, path: str) -> Task:
-        self._watches += 1
-        try:
-            async with aclosing(self._http.events(f"{path}/watch", {}, finished_task)) as events:
-                return await anext(events)
-        finally:
-            self._watches -= 1
-
-
-def finished_task(name: str, id: str, data: Any) -> Task | None:
-    return task if name == "task" and (task := Task.parse(data)).finished else None
+    async def close(self) -> None:
+        if lanes := self._lanes.get(asyncio.get_running_loop()):
+            await lanes.close_answered()

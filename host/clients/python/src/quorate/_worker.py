@@ -8,10 +8,11 @@ import threading
 import unicodedata
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from functools import partial
 from typing import Any, Literal, TypeVar, overload
 
-from . import _loops, _signals
+from . import _code_version, _loops, _reloads, _signals
 from ._client import AsyncClient
 from ._durations import Duration, invalid, limit, seconds
 from ._errors import QuorateError
@@ -44,7 +45,7 @@ class Worker:
         name: str | None = None,
         *,
         version: str | None = None,
-        on_failure: OnFailure = "fail",
+        on_failure: OnFailure | None = None,
         concurrency: int = 1,
         queues: Sequence[str] = (),
         swarms: Sequence[str] = (),
@@ -53,7 +54,7 @@ class Worker:
         labels: Mapping[str, str] | None = None,
         weight: int | None = None,
         metrics: MetricsCallback | None = None,
-        drain_timeout: Duration = 25,
+        drain_timeout: Duration = 600,
         url: str | Sequence[str] | None = None,
         token: str | None = None,
         token_file: str | os.PathLike[str] | None = None,
@@ -62,9 +63,12 @@ class Worker:
     ) -> None:
         """Runs up to `concurrency` tasks, and as many calls. Each process needs its own `name`.
 
-        `version` names the worker's code, as a commit's hash does. A run stays with its version
-        while a worker has it, and paused runs are tried again when another version comes up.
-        `on_failure` is the default of the handlers; see `task`. Both need feature level 27.
+        `version` names the worker's code, and defaults to a hash of the application's modules. A run
+        stays with its version while a worker has it, and paused runs are tried again when another
+        version comes up. `on_failure` is the default of the handlers; see `task`.
+
+        A worker stops when a newer one registers with its name, or when its module is evaluated
+        again and starts another, as after `importlib.reload` or in a notebook.
 
         The balancer sees the worker's `labels`, its `weight`, which is 1 by default, and the named
         numbers that `metrics` returns. That function is called about once a second: on the event
@@ -95,7 +99,6 @@ class Worker:
         )
         self._registration = without_none(
             name=self.name,
-            version=version,
             slots=concurrency,
             queues=[queues] if isinstance(queues, str) else list(queues),
             swarms=[swarms] if isinstance(swarms, str) else list(swarms),
@@ -106,7 +109,10 @@ class Worker:
         self._metrics = MetricsSource(metrics)
         self._drain_timeout = limit("drain_timeout", drain_timeout)
         self._handlers: dict[str, Handler] = {}
+        # The handlers as the program has written them, without the wrapper of a session's.
+        self._functions: dict[str, Callable[..., object]] = {}
         self._settings: dict[str, Settings] = {}
+        self._origin = _reloads.Origin()
         self._isolated: set[str] = set()
         self._registered = threading.Event()
         self._stop_requested = False
@@ -120,7 +126,7 @@ class Worker:
         /,
         *,
         process: bool = False,
-        strict: bool = False,
+        strict: bool = True,
         step_retries: int = 0,
         on_failure: OnFailure | None = None,
     ) -> H: ...
@@ -132,7 +138,7 @@ class Worker:
         /,
         *,
         process: bool = False,
-        strict: bool = False,
+        strict: bool = True,
         step_retries: int = 0,
         on_failure: OnFailure | None = None,
     ) -> Callable[[H], H]: ...
@@ -143,7 +149,7 @@ class Worker:
         /,
         *,
         process: bool = False,
-        strict: bool = False,
+        strict: bool = True,
         step_retries: int = 0,
         on_failure: OnFailure | None = None,
     ) -> H | Callable[[H], H]:
@@ -159,33 +165,35 @@ class Worker:
         GIL or may crash. A cancellation kills the child and its process group. The child is a fork
         of the program as it was when the worker started, and its changes to variables are lost.
 
-        With `strict`, a workflow whose replay diverges from its journal fails before it does any new
-        work, instead of getting a warning. `step_retries` is the default `retries` of its steps.
+        A failing turn, or a task that has begun a step, child or wait, is retried for ten minutes and
+        then pauses, with its journal. A `PermanentError` that your own code raises still ends it.
+        `on_failure="pause"` extends that to plain tasks. With `on_failure="fail"`, every task
+        becomes a dead letter instead. The default is the worker's `on_failure`.
 
-        With `on_failure="pause"`, a failing task is retried for ten minutes and then pauses, with
-        its journal, instead of becoming a dead letter. A `PermanentError` that your own code raises
-        still ends it. This implies `strict`. The default is the worker's `on_failure`.
+        A workflow whose replay diverges from its journal stops before it does any new work. With
+        `strict=False`, it goes on with a warning. `step_retries` is the default `retries` of steps.
         """
-        if on_failure is not None:
-            _check_on_failure(on_failure)
+        _check_on_failure(on_failure)
         if not isinstance(step_retries, int) or step_retries < 0:
             raise invalid("step_retries", "an integer of at least 0", step_retries)
         if process and not hasattr(os, "fork"):
             raise QuorateError("`process` needs a system that has fork()", "invalid")
 
-        pauses = (on_failure or self._on_failure) == "pause"
+        on_failure = on_failure or self._on_failure
         settings = Settings(
-            is_strict=bool(strict) or pauses,
+            is_strict=bool(strict),
             step_retries=step_retries,
-            pauses=pauses,
-            version=self._version,
+            pauses=on_failure != "fail",
+            pauses_plain_tasks=on_failure == "pause",
+            # A step that holds the GIL also stops the engine in the child.
+            steps_may_block=bool(process),
         )
 
         def add(handler: H) -> H:
             name = capability if isinstance(capability, str) else handler.__name__
             if name in self._handlers:
                 raise QuorateError(f"the capability {name!r} already has a handler", "invalid")
-            self._handlers[name] = handler
+            self._handlers[name] = self._functions[name] = handler
             self._settings[name] = settings
             if process:
                 self._isolated.add(name)
@@ -243,6 +251,7 @@ class Worker:
                 on_failure=on_failure,
             )
             register(task_handler(handler))
+            self._functions[name] = handler
             return handler
 
         return add(capability) if callable(capability) else add
@@ -258,7 +267,7 @@ class Worker:
         self._metrics.set(metrics)
 
     def run(self) -> None:
-        """Serves until `stop`, SIGTERM or SIGINT, and then drains.
+        """Serves until `stop`, SIGTERM or SIGINT, and then drains for at most `drain_timeout`.
 
         Any other task on the event loop is then cancelled, and gets the rest of `drain_timeout`.
         """
@@ -274,6 +283,7 @@ class Worker:
             self._named_in = os.getpid()
             self.name = self._registration["name"] = _default_name()
 
+        version, settings = self._versioned_settings()
         loop = asyncio.get_running_loop()
         is_main = threading.current_thread() is threading.main_thread()
         async with AsyncExitStack() as stack:
@@ -294,9 +304,9 @@ class Worker:
                     stack.push(server)
             runner = Runner(
                 client,
-                self._registration,
+                self._registration | {"version": version},
                 executors,
-                self._settings,
+                settings,
                 self._metrics,
                 self._drain_timeout,
                 loop,
@@ -305,12 +315,27 @@ class Worker:
             self._drain_left = runner.drain_left
             if self._stop_requested:
                 runner.stop()
+
+            serving = _reloads.Serving(
+                self._origin,
+                client._http.target,
+                set(self._handlers),
+                self._origin.variables_of(self),
+                runner.drain,
+            )
+            stack.enter_context(_reloads.replacing_earlier(serving))
             try:
                 # On its own thread, the runner keeps the leases while a handler blocks this loop.
                 await _loops.on_new_thread(partial(runner.run, self._registered.set), runner.abort)
             finally:
                 self._stop_runner, self._stop_requested = None, False
                 self._registered.clear()
+
+    def _versioned_settings(self) -> tuple[str, dict[str, Settings]]:
+        """Only a worker that starts has all of its handlers, and the modules that they need."""
+        version = self._version or _code_version.of_handlers(self._functions.values())
+        settings = {name: replace(its, version=version) for name, its in self._settings.items()}
+        return version, settings
 
     def check_replay(self, *, timeout: Duration = 60) -> Any:
         """Replays the waiting and paused runs against this worker's handlers, which need not serve.
@@ -322,7 +347,8 @@ class Worker:
         if not self._handlers:
             raise QuorateError("the worker has no handler; decorate one with `task`", "invalid")
         limit_each = seconds("timeout", timeout)
-        checking = check(self._connect(), self._handlers, self._settings, limit_each)
+        _, settings = self._versioned_settings()
+        checking = check(self._connect(), self._handlers, settings, limit_each)
         return checking if running_loop() else _loops.run(checking)
 
     def stop(self) -> None:
@@ -346,7 +372,7 @@ def _check_version(version: object) -> None:
 
 
 def _check_on_failure(on_failure: object) -> None:
-    if on_failure not in ("fail", "pause"):
+    if on_failure not in (None, "fail", "pause"):
         raise invalid("on_failure", '"fail" or "pause"', on_failure)
 
 

@@ -81,12 +81,12 @@ class LocalCluster:
         return AsyncClient(**self._settings() | options)
 
     def worker(self, name: str | None = None, **options: Any) -> Worker:
-        """Returns a `Worker` of the cluster, which is stopped with it.
+        """Returns a `Worker` of the cluster, which is stopped with it, without a drain.
 
         Add its handlers, and then pass it to `start`, or run it yourself.
         """
         worker = Worker(name, **self._settings() | options)
-        self._running().callback(worker.stop)
+        self._running().callback(_abort, worker)
         return worker
 
     def start(self, worker: Worker) -> None:
@@ -105,8 +105,7 @@ class LocalCluster:
                 ended.set_exception(error)
 
         def stop() -> None:
-            worker.stop()
-            worker.stop()
+            _abort(worker)
             ended.result()
 
         _loops.start_thread(run)
@@ -176,6 +175,12 @@ class LocalCluster:
             self.url, self.token = started["urls"][0], started["token"]
         except MALFORMED:
             raise QuorateError(f"{binary} did not start a cluster{_tail(log)}", "config") from None
+
+
+def _abort(worker: Worker) -> None:
+    """The second stop skips the drain."""
+    worker.stop()
+    worker.stop()
 
 
 def _default_binary() -> str:

@@ -1,19 +1,15 @@
 """Turns the arguments of a workflow method into an operation, or into a permanent error."""
 
-import logging
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 from typing import Any
 
-from .. import _typed
 from .._durations import DURATION, Duration, invalid, milliseconds
 from .._errors import PermanentError, QuorateError
+from .._stored.results import ResultCodec
 from .._task_fields import task_fields
 from .._values import encode, without_none
 from .journal import Addition
 from .operations import Operation, StepPlan
-
-log = logging.getLogger("quorate")
 
 # The API's limit on a name.
 _NAME_BYTES_MAX = 256
@@ -39,13 +35,9 @@ def step(
         pause = (milliseconds("backoff", backoff) or 0) / 1000
         timeout_ms = milliseconds("timeout", timeout)
         limit = None if timeout_ms is None else timeout_ms / 1000
+        codec = ResultCodec(name, function, returns)
 
-        if returns is None:
-            decode = partial(_decode_if_possible, name, _typed.result_decoder(function))
-        else:
-            decode = partial(_decode, name, _typed.decoder(returns))
-
-    plan = StepPlan(function, args, retries, pause, limit, decode, is_interruptible)
+    plan = StepPlan(function, args, retries, pause, limit, codec, is_interruptible)
     return Operation(name, "step", plan=plan)
 
 
@@ -95,24 +87,6 @@ def patch(name: str) -> Operation:
 
 def dependency(name: str) -> Operation:
     return Operation(name, "dependency")
-
-
-def _decode(name: str, decoder: Callable[[Any], Any], parsed: Any) -> Any:
-    try:
-        return decoder(parsed)
-    except _typed.Mismatch as error:
-        raise PermanentError(
-            f"the result of the step {name!r} does not fit `returns`: {error}"
-        ) from None
-
-
-def _decode_if_possible(name: str, decoder: Callable[[Any], Any] | None, parsed: Any) -> Any:
-    """A function may return something else than its annotation says, and rely on getting that."""
-    try:
-        return decoder(parsed) if decoder else parsed
-    except _typed.Mismatch as error:
-        log.warning("the step %r returns JSON, which does not fit its annotation: %s", name, error)
-        return parsed
 
 
 class _Permanent:

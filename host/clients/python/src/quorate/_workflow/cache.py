@@ -43,6 +43,7 @@ class JournalCache:
                 return
             payload = entry.get("value", {})
             size += _ENTRY_OVERHEAD_BYTES + len(payload.get("text") or payload.get("base64", ""))
+            size += len(entry.get("types", ""))
             is_lasting = "settled" in entry and not entry["name"].startswith("$")
             if is_lasting and (anchor is None or entry["seq"] > anchor["seq"]):
                 anchor = entry

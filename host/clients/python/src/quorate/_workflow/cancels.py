@@ -6,21 +6,24 @@ import math
 import sys
 import time
 import weakref
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Any
 
-from .._errors import Cancelled
+from .._errors import Cancelled, PermanentError
 from .._values import from_inline
 from .events import Emitted
 from .history import note
 from .journal import CANCEL, Addition, Journal
 from .link import Json
 from .operations import Operation, State, Wait
+from .upgrade import OldCancelled, is_old
 
 INTERRUPTED = "$interrupted"
+_OVERDUE = "$overdue"
 _ABORTED = "$aborted/"
 _DOUBT = "$doubt/"
+_LAST_WAIT = "$last-wait/"
 
 # The coroutines in which a task waits for other tasks.
 _JOINS = {"_wait", "wait_for", "TaskGroup.__aexit__", "TaskGroup._aexit"}
@@ -37,14 +40,17 @@ class Cancellation:
         self.steps_deadline = 0.0
         # The entry at which the handler was interrupted, in this or an earlier attempt.
         self.place: str | None = None
-        # Earlier releases interrupted one branch, at `place` and nowhere else.
+        # A stored journal may record the interruption of one branch, at `place` and nowhere else.
         self._is_single = False
-        self._recorded_seq: int | None = None
+        # That of an earlier attempt's interruption.
+        self.recorded_seq: int | None = None
         self.has_interrupted = False
         self.is_stop = False
         # The events of each aborted step, as a JSON array.
         self._aborted: dict[str, bytes] = {}
         self._in_doubt: list[str] = []
+        # The latest outcome, if that was a signal or a sleep, and the number of operations by then.
+        self._last_wait: tuple[str, int] | None = None
         # The tasks that existed at the interruption, and those of them that it did not reach.
         self._survivors: weakref.WeakSet[asyncio.Task[Any]] | None = None
         self._missed: weakref.WeakSet[asyncio.Task[Any]] | None = None
@@ -68,7 +74,7 @@ class Cancellation:
 
         if self.place is None and (recorded := self._journal.entry(INTERRUPTED, "step")):
             value = from_inline(recorded["value"])
-            self._recorded_seq = recorded["seq"]
+            self.recorded_seq = recorded["seq"]
             self._is_single = not value.endswith(b"\n")
             with suppress(ValueError):
                 self.place = str(json.loads(value))
@@ -100,17 +106,26 @@ class Cancellation:
     def on_events_loaded(self, events: Iterable[tuple[str, bytes]]) -> None:
         self._aborted.update(events)
 
+    def on_delivered(self, met: list[Operation], asked_count: int) -> None:
+        for operation in met:
+            operation.was_delivered = True
+
+        if len(met) == 1 and met[0].kind in ("signal", "sleep"):
+            self._last_wait = (met[0].name, asked_count)
+        elif any(one.kind not in ("read", "patch") for one in met):
+            self._last_wait = None
+
     def is_late(self, operation: Operation) -> bool:
         """Whether an outcome came too late to be delivered before the interruption."""
         if not (self._request and self.is_pending):
             return False
         seq: int = operation.entry.get("seq", 0)
         if operation.kind == "step":
-            return self._recorded_seq is not None and seq > self._recorded_seq
+            return self.recorded_seq is not None and seq > self.recorded_seq
         return seq > self.seq
 
     def interrupts_alone(self, wait: Wait) -> Cancelled | None:
-        """Repeats an interruption that a worker of an earlier release recorded."""
+        """Replays the interruption of a single branch, which only a stored journal can have."""
         is_due = self._request and self._is_single and not self.has_interrupted
         if not (is_due and any(one.name == self.place for one in wait.operations)):
             return None
@@ -122,18 +137,20 @@ class Cancellation:
         names = (operation.name for wait in waits for operation in wait.operations)
         return self.place is None or self.place in names
 
-    def interrupt(self, waits: list[Wait], asked: Iterable[Operation]) -> None:
+    def interrupt(self, waits: list[Wait], asked: Collection[Operation]) -> None:
         """Notes that these waits are being interrupted. `asked` is all that the handler has."""
         self.has_interrupted = True
+        self._journal.events.keep_emitted()
         self._journal.events.move_to(self.seq)
         self._find_steps_in_doubt(asked)
         if self.place is None:
+            self._note_last_wait(list(asked))
             operations = waits[0].operations
             unmet = (
                 one for one in operations if one.state is not State.SETTLED or self.is_late(one)
             )
             self.place = next(unmet, operations[0]).name
-            # The newline says that every branch was interrupted. Older workers ignore it.
+            # The newline says that every branch was interrupted.
             self._journal.add(
                 Addition(INTERRUPTED, "step", {}, f"{json.dumps(self.place)}\n".encode())
             )
@@ -147,12 +164,24 @@ class Cancellation:
                 if task not in reached and not _awaits_tasks(task):
                     self._missed.add(task)
 
+    def _note_last_wait(self, asked: list[Operation]) -> None:
+        """Lets the cluster move the cancel to that wait, if the handler does not compensate here."""
+        if not self._last_wait:
+            return
+
+        name, asked_count = self._last_wait
+        # Without the winner of a race, a replay would get the loser.
+        is_alone = all(one.was_delivered for one in asked[:asked_count])
+        states = {one.state for one in asked[asked_count:]}
+        if is_alone and states and states <= {State.NEW, State.BACKING_OFF}:
+            self._journal.add(note(_LAST_WAIT + name, True))
+
     def _find_steps_in_doubt(self, asked: Iterable[Operation]) -> None:
         entries = self._journal.entries
         steps = {name.removeprefix(_DOUBT) for name in entries if name.startswith(_DOUBT)}
 
-        # Without the notes, a replay could not give the same list.
-        if self.place is None and self._journal.has_level_27:
+        # A replay has only the notes, so that it gives the same list.
+        if self.place is None:
             for operation in asked:
                 is_unrecorded = operation.name not in entries and _is_in_doubt(operation)
                 if is_unrecorded or self._is_open_child(operation):
@@ -167,11 +196,28 @@ class Cancellation:
         return operation.state is not State.SETTLED or operation.entry.get("seq", 0) > self.seq
 
     def error(self, wait: Wait | None = None) -> Cancelled:
-        error = Cancelled(f"the task was cancelled at {self.place!r}")
+        entries = self._journal.entries
+        is_old_cancel = INTERRUPTED in entries and is_old(entries[INTERRUPTED], entries)
+        error_class = OldCancelled if is_old_cancel else Cancelled
+
+        error = error_class(f"the task was cancelled at {self.place!r}")
         error.in_doubt = list(self._in_doubt)
         for operation in wait.operations if wait else ():
             if data := self._aborted.get(operation.name):
                 error.events += json.loads(data)
+        return error
+
+    def overdue(self, new: str) -> PermanentError | None:
+        """The error for a handler that would begin `new` too long after its interruption."""
+        if _OVERDUE not in self._journal.entries:
+            return None
+
+        error = PermanentError(
+            f"the handler went on after its cancel, and would begin {new!r} more than a minute"
+            f" later; if it is compensating, run `quorate task retry {self._journal.task}`, and"
+            f" otherwise `quorate task cancel {self._journal.task} --grace 0`"
+        )
+        error._until_retry = True
         return error
 
     def check_branch(self, branch: object) -> None:

@@ -1,22 +1,32 @@
 """Records the exception of a failed step, and makes a copy of it for a replay."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
-from typing import Any
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
-from .._errors import PermanentError
+from .._errors import Cancelled, PermanentError
 from .._failure import ends_run
 from .._values import clip
+from . import dual
+
+if TYPE_CHECKING:
+    from .journal import Journal
 
 # With the message, the fields stay below the API's limit of 16 KiB.
 _FIELDS_BYTES_MAX = 8 << 10
 _MESSAGE_BYTES_MAX = 1 << 10
 # The fields of built-in exceptions, which `vars` does not list.
 _BUILT_IN_FIELDS = ("args", "errno", "strerror", "filename")
+# A secret that crosses a later cut of the message must still be whole when the node looks for it.
+_SEARCHED_BYTES_MAX = 16 << 10
+
+# Set in a node's sandbox. Returns a description as the journal will have it: without secrets.
+redact: Callable[[str], Awaitable[str]] | None = None
 
 
-def describe(error: Exception, after: int) -> str:
+def describe(error: BaseException, after: int, message_bytes_max: int = _MESSAGE_BYTES_MAX) -> str:
     """`after` is the journal's `seq` when the step failed, which orders the failure in a replay."""
     fields: dict[str, object] = {}
     space = _FIELDS_BYTES_MAX
@@ -29,7 +39,7 @@ def describe(error: Exception, after: int) -> str:
 
     message = "<str() failed>"
     with suppress(Exception):
-        message = clip(str(error), _MESSAGE_BYTES_MAX)
+        message = clip(str(error), message_bytes_max)
     cls = type(error)
     facts: dict[str, object] = {
         "type": cls.__name__,
@@ -37,12 +47,26 @@ def describe(error: Exception, after: int) -> str:
         "message": message,
         "fields": fields,
     }
-    if isinstance(error, PermanentError):
+    if isinstance(error, PermanentError | Cancelled):
         facts["ends_run"] = ends_run(error)
     return json.dumps(facts | {"after": after}, separators=(",", ":"))
 
 
-def _fields(error: Exception) -> Iterator[tuple[str, object]]:
+async def without_secrets(error: BaseException, journal: "Journal") -> BaseException:
+    """If an error has a secret, returns the copy that a replay will get."""
+    if redact is None or not isinstance(error, Exception):
+        return error
+
+    described = describe(error, 0, _SEARCHED_BYTES_MAX)
+    redacted = await dual.result(journal.start(partial(redact, described), is_awaited=True))
+    if redacted is None or redacted == described:
+        return error
+
+    copy = restore(parse(redacted.encode()))
+    return error if copy is None else copy.with_traceback(error.__traceback__)
+
+
+def _fields(error: BaseException) -> Iterator[tuple[str, object]]:
     for name in (*vars(error), *_BUILT_IN_FIELDS):
         with suppress(Exception):
             value = getattr(error, name)
@@ -71,12 +95,14 @@ def restore(facts: dict[str, Any]) -> Exception | None:
             error = _filled(cls, facts)
             if str(error) != message:
                 error = _filled(_with_message(cls, name, message), facts)
+                # A description of the copy must lead to the same class.
+                type(error).__module__ = cls.__module__
     if error is None:
         base = PermanentError if facts.get("ends_run") else Exception
         error = _filled(_with_message(base, name, message), facts)
 
     if isinstance(error, PermanentError):
-        # The copy has no traceback to tell who raised it. Earlier releases recorded no verdict.
+        # The copy has no traceback to tell who raised it. A stored cause may have no verdict.
         error._ends_run = facts.get("ends_run") is not False
     return error
 

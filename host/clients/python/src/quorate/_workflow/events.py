@@ -53,6 +53,7 @@ class StepTry:
     name: str
     events: list[Emitted] = field(default_factory=list)
     counted_bytes: int = 0
+    has_lost_lock: bool = False
 
 
 class EventLog:
@@ -61,8 +62,12 @@ class EventLog:
     def __init__(self) -> None:
         self.open_tries: set[StepTry] = set()
         self.count = 0
-        self._count_at_last_try = 0
+        # The events below this index do not depend on how the attempt ends.
+        self._kept_count = 0
         self._is_sealed = False
+        # The later ones may report a failure, and are stored only if it is final.
+        self._has_failed = False
+        self._is_final = False
         # The numbers that events have taken, and that they and their drops may yet take.
         self._reserved = 0
         self.last_seq = 0
@@ -72,8 +77,8 @@ class EventLog:
         self._stored_count: int | None = 0
         # The highest `seq` among the outcomes that the handler has been given.
         self.place = 0
-        self._has_notes = False
-        self._version: str | None = None
+        # The version of the worker's code, which the notes of events name.
+        self.version: str | None = None
         # The journal as the attempt found it.
         self._found: list[Json] | None = None
         # Set if the run has changed version, so that events are matched instead of counted.
@@ -124,9 +129,14 @@ class EventLog:
     def begin_try(self, name: str) -> StepTry:
         step = StepTry(name)
         self.open_tries.add(step)
-        self._count_at_last_try = self.count
-        self.decide()
+        self.keep_emitted()
         return step
+
+    def keep_emitted(self) -> None:
+        """The events so far are stored even if the attempt fails, because the next repeats them."""
+        if not self._has_failed:
+            self._kept_count = self.count
+        self.decide()
 
     def drop(self, events: list[Emitted]) -> None:
         """Withdraws the events of a try."""
@@ -152,26 +162,17 @@ class EventLog:
         stored them, the next attempt would skip as many of its own.
         """
         self._is_sealed = True
-        if not has_failed:
-            return self.decide()
-
-        def is_kept(event: Emitted) -> bool:
-            return event.in_step or event.index < self._count_at_last_try
-
-        self._outside = deque(filter(is_kept, self._outside))
-        self._unnumbered = deque(filter(is_kept, self._unnumbered))
-        self._unmatched = list(filter(is_kept, self._unmatched))
+        self._has_failed |= has_failed
         self.decide()
+
+    def keep_all(self) -> None:
+        """No attempt follows the failure by itself, so its last events are stored after all."""
+        self._is_final = True
 
     # Replaying.
 
     def expect_replay(self) -> None:
         self._to_skip = self._stored_count = None
-
-    def use_notes(self, version: str | None) -> None:
-        """For a cluster that takes the notes of `event_notes`."""
-        self._has_notes = True
-        self._version = version
 
     @property
     def needs_journal(self) -> bool:
@@ -209,12 +210,12 @@ class EventLog:
             return
 
         noted = None
-        if count and self._has_notes:
+        if count:
             if self._found is None:
                 return
             noted = event_notes.parse(self._found, count)
 
-        if noted and any(event.version != self._version for event in noted):
+        if noted and any(event.version != self.version for event in noted):
             self._unused = event_notes.Unused(noted)
         self._to_skip = 0 if self._unused else count
         self._number()
@@ -279,7 +280,10 @@ class EventLog:
     def awaits_write(self, until: int) -> bool:
         """Whether one of the first `until` events is from outside a step, and in no write."""
         waiting = self._outside or self._unnumbered
-        return bool(waiting) and waiting[0].index < until
+        return bool(waiting) and waiting[0].index < self._storable(until)
+
+    def _storable(self, until: int) -> int:
+        return min(until, self._kept_count) if self._has_failed and not self._is_final else until
 
     @property
     def has_backlog(self) -> bool:
@@ -292,6 +296,7 @@ class EventLog:
 
     def take_outside(self, until: int, space: int) -> list[Emitted]:
         taken = []
+        until = self._storable(until)
         while self._outside and self._outside[0].index < until:
             space -= self._outside[0].size + self.note_bytes
             if space < 0:
@@ -302,7 +307,7 @@ class EventLog:
     @property
     def note_bytes(self) -> int:
         """What each event outside a step adds to the notes of its write, if there are any."""
-        is_noted = self._has_notes and (self._version is not None or self._unused is not None)
+        is_noted = self.version is not None or self._unused is not None
         return event_notes.NOTED_EVENT_BYTES if is_noted else 0
 
     def notes_for(self, events: list[Emitted]) -> list[Json]:
@@ -314,7 +319,10 @@ class EventLog:
         assert self._stored_count is not None
         first = self._stored_count
         self._stored_count += len(outside)
-        return event_notes.encode(first, outside, self._version)
+        # A retry may not repeat the report of a failure. A note without a version has the next
+        # attempt match its events by their places, instead of skipping as many as are stored.
+        may_report = self._is_final and any(event.index >= self._kept_count for event in events)
+        return event_notes.encode(first, outside, None if may_report else self.version)
 
     def on_stored(self, events: Iterable[Emitted]) -> None:
         for event in events:

@@ -5,7 +5,8 @@ import time
 from dataclasses import replace
 
 from .._errors import StepFailed
-from .._failure import ends_run, is_cancel
+from .._failure import ends_run
+from .history import failure_note
 from .journal import Journal
 from .operations import Operation
 from .unobserved import TaskWatch
@@ -14,13 +15,12 @@ from .unobserved import TaskWatch
 class Failures:
     """All methods need the journal's lock.
 
-    A recorded failure that leaves the handler would pause its run until an operator steps in. So for
-    a handler that `pauses`, a failure stays unrecorded for as long as none of its code has seen it.
+    A recorded failure that leaves the handler would pause its run until an operator steps in. So a
+    failure stays unrecorded for as long as none of the handler's code has seen it.
     """
 
-    def __init__(self, journal: Journal, *, pauses: bool) -> None:
+    def __init__(self, journal: Journal) -> None:
         self._journal = journal
-        self._pauses = pauses
         # The failures that a branch has got, and may yet let out of the handler.
         self._raised: dict[Operation, object] = {}
         self._watches: dict[Operation, TaskWatch] = {}
@@ -43,15 +43,27 @@ class Failures:
 
     def _may_repeat(self, operation: Operation) -> bool:
         error = operation.error
-        return self._pauses and isinstance(error, StepFailed) and not ends_run(error)
+        return isinstance(error, StepFailed) and not ends_run(error)
 
     def behind(self, error: BaseException) -> Operation | None:
         """The step whose unrecorded failure has most likely ended the handler with `error`."""
-        # A compensation that goes on to raise `Cancelled` has dealt with its failures.
-        if is_cancel(error):
-            return None
         steps = [operation for operation in self._raised if operation.plan]
         return next((one for one in steps if one.error is error), steps[0] if steps else None)
+
+    def unseen(self) -> list[Operation]:
+        """The failed steps whose errors sit in tasks at which the handler has not looked."""
+        watches = self._watches.items()
+        return [one for one, watch in watches if one.error and watch.hides(one.error)]
+
+    def note_unrecorded(self, last: Operation | None = None) -> None:
+        """Tells the cluster which steps were tried. `task why` shows the `last` one."""
+        # The loser of a race does not make its run a failing one.
+        wanted = (step for step in self._undelivered if step.is_wanted)
+        for step in (*wanted, *self._raised):
+            if step is not last and step.noted_tries < step.failed_tries:
+                note_failure(self._journal, step)
+        if last:
+            note_failure(self._journal, last)
 
     def has_raised_in(self, branch: object) -> bool:
         return branch in self._raised.values()
@@ -89,3 +101,10 @@ class Failures:
         self._raised.pop(operation, None)
         self._watches.pop(operation, None)
         self._undelivered.pop(operation, None)
+
+
+def note_failure(journal: Journal, step: Operation) -> None:
+    if step.mark:
+        journal.add(step.mark, precedes_steps=False)
+    journal.add(failure_note(step.name, step.failed_tries, step.last_error), precedes_steps=False)
+    step.noted_tries = step.failed_tries

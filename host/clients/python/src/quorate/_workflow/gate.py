@@ -1,6 +1,8 @@
-"""The way in which a worker stops a workflow between two steps."""
+"""The way in which a worker follows a workflow's steps, and stops it between two of them."""
 
 from typing import Protocol
+
+from .._failure import Failure
 
 
 class Gate(Protocol):
@@ -8,6 +10,9 @@ class Gate(Protocol):
 
     def on_step(self, seconds: float) -> None:
         """Reports how long a step has taken, or has been running."""
+
+    def on_step_failed(self, step: str, failure: Failure) -> None:
+        """Reports each failed try."""
 
     def on_result_waiting(self, is_waiting: bool) -> None:
         """Reports each refusal while a step's result waits for space, and the end of the wait."""
@@ -23,6 +28,9 @@ class OpenGate:
     """For a run that no worker serves."""
 
     def on_step(self, seconds: float) -> None:
+        pass
+
+    def on_step_failed(self, step: str, failure: Failure) -> None:
         pass
 
     def on_result_waiting(self, is_waiting: bool) -> None:

@@ -1,21 +1,25 @@
 """Compares what a handler asks for with what earlier attempts recorded."""
 
 import json
-from collections.abc import Collection, Iterable
+import shlex
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import Any
 
 from .._errors import PermanentError
 from .._values import from_inline
 from . import causes
-from .journal import Addition, is_early_signal
+from .journal import RUNNING, TRIED, Addition, is_own
 from .link import Json
+from .upgrade import is_old
 
 RETRY = "$retry/"
 _TIMER = "$timer/"
 _FAILED = "$failed/"
 _PATCH = "$patch/"
 _DIVERGED = "$diverged"
+
+_WAITS = ("signal", "sleep")
 
 # A handler that does much outside its steps would otherwise get a mark for each of them.
 _MARKS_MAX = 100
@@ -34,6 +38,30 @@ class _Mark:
     abandoned: list[str]
 
 
+@dataclass(frozen=True, slots=True)
+class _Recorded:
+    """An entry of the handler, or the note of a step that was tried and has no result."""
+
+    name: str
+    # That of the entry, or `tried`.
+    kind: str
+    seq: int
+    # Whether release 0.1.0 may have skipped it and gone on.
+    may_be_passed: bool
+
+    def __str__(self) -> str:
+        if self.kind in _WAITS:
+            return f"the {self.kind} {self.name!r}, which an earlier attempt awaited"
+        if self.kind == "tried":
+            return f"the step {self.name!r}, which an earlier attempt tried"
+        return f"the recorded {self.name!r}"
+
+
+def way_forward(task: str, name: str) -> str:
+    """The advice for a run whose code no longer fits the entry `name`."""
+    return f"to go on without it, run `quorate task retry {task} --from {shlex.quote(name)}`"
+
+
 def note(name: str, value: Any, **fields: Any) -> Addition:
     return Addition(name, "step", fields, json.dumps(value).encode())
 
@@ -44,44 +72,51 @@ def failure_note(step: str, tries: int, error: str) -> Addition:
 
 
 class History:
-    """`checked_waits` are the kinds of entries, beside steps and children, that no replay may skip."""
+    """With `checks_waits`, a replay may skip a signal or a sleep no more than a step or a child."""
 
-    def __init__(self, entries: Iterable[Json] = (), checked_waits: Collection[str] = ()) -> None:
+    def __init__(self, task: str, entries: dict[str, Json], *, checks_waits: bool) -> None:
+        self._task = task
+        self._checks_waits = checks_waits
         self._notes: dict[str, Json] = {}
-        # The steps and children that this attempt has not asked for.
-        self._unasked: dict[str, None] = {}
-        # Those, and the signals and sleeps.
-        self._ahead: dict[str, None] = {}
-        # The checked waits that this attempt has not asked for, and their kinds.
-        self._waits: dict[str, str] = {}
+        # What earlier attempts have begun, and this one has not asked for.
+        self._unasked: dict[str, _Recorded] = {}
+        self._highest_asked_seq = 0
+        # The steps that were tried, and have no result.
+        self._tried: set[str] = set()
         # The seconds of the longest recorded step.
         self.longest_step = 0.0
         self._patches: dict[str, int] = {}
         self._tries: dict[str, int] = {}
         self._marks: dict[str, _Mark] = {}
 
-        recorded = {entry["name"]: entry for entry in entries}
-        for name, entry in recorded.items():
+        for name, entry in entries.items():
+            if is_own(entry):
+                self._add_own(entry, entries)
+            elif name.startswith((TRIED, RUNNING)):
+                self._add_tried(entry, entries)
+        for name, entry in entries.items():
             if name.startswith("$"):
-                self._add_note(entry, recorded)
-            elif not (entry["kind"] == "dependency" or is_early_signal(entry)):
-                self._add_own(entry, checked_waits)
+                self._add_note(entry, self._unasked)
 
         self._mark_count = len(self._marks)
         if self._mark_count >= _MARKS_MAX:
             # Any later wait may have followed a native timer, without a mark to say so.
-            self._waits.clear()
+            self._checks_waits = False
 
-    def _add_own(self, entry: Json, checked_waits: Collection[str]) -> None:
+    def _add_own(self, entry: Json, entries: dict[str, Json]) -> None:
         name = entry["name"]
         kind = entry["kind"]
-        self._ahead[name] = None
-        if kind in ("step", "child"):
-            self._unasked[name] = None
-        if kind in checked_waits:
-            self._waits[name] = kind
+        # Release 0.1.0 skipped a wait without a trace, and left a note for anything else.
+        may_be_passed = is_old(entry, entries) and (kind in _WAITS or _DIVERGED in entries)
+        self._unasked[name] = _Recorded(name, kind, entry["seq"], may_be_passed)
         if kind == "step":
             self.longest_step = max(self.longest_step, _seconds(entry))
+
+    def _add_tried(self, tried: Json, entries: dict[str, Json]) -> None:
+        step = tried["name"].partition("/")[2]
+        if not (step in entries and is_own(entries[step])):
+            self._unasked[step] = _Recorded(step, "tried", tried["seq"], is_old(tried, entries))
+            self._tried.add(step)
 
     def _add_note(self, entry: Json, recorded: Collection[str]) -> None:
         name = entry["name"]
@@ -96,26 +131,34 @@ class History:
             self._marks[name.removeprefix(_TIMER)] = mark
 
     def on_asked(self, name: str) -> None:
-        self._unasked.pop(name, None)
         self._marks.pop(name, None)
-        self._ahead.pop(name, None)
-        self._waits.pop(name, None)
+        if recorded := self._unasked.pop(name, None):
+            self._highest_asked_seq = max(self._highest_asked_seq, recorded.seq)
+
+    def _remaining(self) -> Iterator[_Recorded]:
+        for recorded in self._unasked.values():
+            if not (recorded.may_be_passed and recorded.seq < self._highest_asked_seq):
+                yield recorded
 
     @property
-    def skipped(self) -> str | None:
-        """A recorded step or child that the handler has not asked for."""
-        return next(iter(self._unasked), None)
+    def skipped(self) -> _Recorded | None:
+        """The first entry that the handler has to ask for before it begins new work."""
+        return self.skipped_before(None)
 
-    @property
-    def skipped_wait(self) -> str | None:
-        """A checked signal or sleep that the handler has not asked for."""
+    def skipped_before(self, seq: int | None) -> _Recorded | None:
         # A branch that a native timer drives may not have got as far as it did before.
-        return None if self._marks else next(iter(self._waits), None)
+        checks_waits = self._checks_waits and not self._marks
+        checked = (one for one in self._remaining() if checks_waits or one.kind not in _WAITS)
+        return next((one for one in checked if seq is None or one.seq < seq), None)
 
     @property
-    def ahead(self) -> str | None:
+    def ahead(self) -> _Recorded | None:
         """An entry which shows that an earlier attempt got further than this one has."""
-        return next(iter(self._ahead), None)
+        return next(self._remaining(), None)
+
+    def was_tried(self, step: str) -> bool:
+        """Whether an earlier attempt has begun a step, and recorded no result."""
+        return step in self._tried
 
     def tries(self, step: str) -> int:
         return self._tries.get(step, 0)
@@ -126,9 +169,9 @@ class History:
         self._patches[name] = number + 1
 
         key = f"{_PATCH}{number}/{name}"
-        if key in self._notes or self._ahead:
+        if key in self._notes or self.ahead:
             return key in self._notes, None
-        return True, Addition(key, "step", {}, b"true", is_required=True)
+        return True, Addition(key, "step", {}, b"true")
 
     def mark(self, name: str, waited: float, abandoned: list[str]) -> Addition | None:
         self._mark_count += 1
@@ -144,7 +187,7 @@ class History:
 
     def forget_marks(self) -> None:
         if self._marks:
-            self._waits.clear()
+            self._checks_waits = False
         self._marks.clear()
 
     def was_abandoned(self, step: str) -> bool:
@@ -156,38 +199,37 @@ class History:
         return Diverged(
             f"the replay diverged: it would begin {new!r}, but never asked for {marked!r}, which an"
             " earlier attempt began after a timer or other event outside the journal; replace"
-            " native timers with `timeout=`, or with `job.sleep` in `job.first`"
+            " native timers with `timeout=`, or with `job.sleep` in `job.first`;"
+            f" {way_forward(self._task, marked)}"
         )
 
     def divergence(self, new: str | None) -> Diverged | None:
         """`new` is the entry that the handler is about to begin."""
-        if skipped := self.skipped:
-            missing = f"the recorded {skipped!r}"
-        elif wait := self.skipped_wait:
-            missing = f"the {self._waits[wait]} {wait!r}, which an earlier attempt awaited"
-        else:
+        if not (skipped := self.skipped):
             return None
 
-        action = f"began {new!r}" if new else "ended"
-        divergence = Diverged(
-            f"the replay diverged: it {action} without asking for {missing}; guard changed code"
-            " with `job.patched`, and move whatever can differ between attempts into a step"
+        return self.diverged(f"began {new!r}" if new else "ended", skipped)
+
+    def diverged(self, action: str, skipped: _Recorded) -> Diverged:
+        return Diverged(
+            f"the replay diverged: it {action} without asking for {skipped}; roll the code back,"
+            " guard the change with `job.patched`, or move whatever can differ into a step;"
+            f" {way_forward(self._task, skipped.name)}"
         )
-        # The message of a dead letter would be sent again, and its new run would not wait at all.
-        divergence._pauses_run = not skipped
-        return divergence
 
     def verdict(self, new: str | None, error: BaseException | None = None) -> Diverged | None:
         """The divergence, if any, of a checked replay, which can go no further, or has ended with `error`."""
-        if not (missing := self.skipped or self.ahead):
+        if not (missing := self.ahead):
             return None
+
+        described = missing if missing.kind == "tried" else f"the recorded {missing.name!r}"
         if new:
             return Diverged(
-                f"it would begin {new!r} in its past, before it asks for the recorded {missing!r};"
+                f"it would begin {new!r} in its past, before it asks for {described};"
                 " guard the change with `job.patched`"
             )
         cause = f", and raises {error!r:.200}" if error else ""
-        return Diverged(f"it no longer asks for the recorded {missing!r}{cause}")
+        return Diverged(f"it no longer asks for {described}{cause}")
 
     def warning(self, divergence: Diverged) -> Addition | None:
         """The note for `task why`, unless an earlier attempt has written one."""

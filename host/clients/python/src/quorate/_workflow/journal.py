@@ -28,14 +28,17 @@ T = TypeVar("T")
 CANCEL = "$cancel"
 _INTERRUPTED = "$interrupted"
 _REWOUND = "$rewound"
+# The prefixes of the notes of a step that has begun, and has no result.
+RUNNING = "$running/"
+TRIED = "$tried/"
 
 # The API's limit on the entries of a write, and how many of them its events' notes may take.
 _WRITE_ENTRIES_MAX = 1024
 _EVENT_NOTES_MAX = 32
 # A longer journal gets no notes of events, so that they cannot use up the API's 50,000 notes.
 _NOTED_ENTRIES_MAX = 40_000
-# Seconds for which a note that only describes a failure may delay the report of that failure.
-_REMARK_WAIT = 2.0
+# Seconds for which the notes and events of a failed attempt may delay the report of its failure.
+_LAST_WRITE_WAIT = 10.0
 # The blobs that one join fetches at a time.
 _FETCHES_MAX = 8
 # The fields of a step's result, and the most bytes of its JSON apart from the name and the value.
@@ -60,8 +63,6 @@ class Addition:
     data: bytes | None = None
     # The journal's `seq` when the step began, or when the addition was made.
     began_after: int | None = None
-    # Whether the attempt cannot do without this note.
-    is_required: bool = False
     # The number of events that the attempt had emitted when the addition was made.
     events_before: int = 0
     # A step's events, which must be in the same write.
@@ -94,6 +95,12 @@ class _Request:
 def is_early_signal(entry: Json) -> bool:
     """A wait creates its entry first, and the signal settles it later."""
     return entry["kind"] == "signal" and "value" in entry and entry["settled"] == entry["created"]
+
+
+def is_own(entry: Json) -> bool:
+    """Whether this is a step, child or wait that the handler has begun."""
+    is_foreign = entry["kind"] == "dependency" or is_early_signal(entry)
+    return not (is_foreign or entry["name"].startswith("$"))
 
 
 class Observer(Protocol):
@@ -142,7 +149,6 @@ class Journal:
         self._flush_reports = flush_reports
         self.events = EventLog()
         self.is_loaded = False
-        self.has_level_27 = False
         self._observer: Observer | None = None
         self.deferral: RetryLater | None = None
         self.gate: Gate = OpenGate()
@@ -151,6 +157,7 @@ class Journal:
         self._lacks_space = False
         self._deferrals = deferrals
         self._skips_writes = False
+        self._waits_for_space = True
         # Whether `check` raises.
         self.is_stopped = False
         self._stopped: Future[None] | None = None
@@ -160,11 +167,11 @@ class Journal:
         self._buffer: deque[Addition] = deque()
         # Counts of additions: all, those committed, and those that must precede the next step.
         self._added = self._committed = self._barrier = 0
-        # The count up to the latest outcome of a step.
+        # The count up to the latest outcome of a step, and that step's name.
         self._last_outcome = 0
+        self._last_step = ""
         # One request at a time, so that the copy never has a gap below `seq`.
         self._request_lock = asyncio.Lock()
-        self._has_required_note = False
         self._tick: Callable[[], None] | None = None
         self._is_watching_cancel = False
         self._cancel_read: Future[None] | None = None
@@ -201,6 +208,13 @@ class Journal:
         if self.is_stopped:
             raise AttemptEnded
 
+    def lost_result(self) -> PermanentError | None:
+        """The error that ends the attempt, if a refused write has cost the outcome of a step."""
+        if not (self._error and self._committed < self._last_outcome):
+            return None
+        reason = f"the result of the step {self._last_step!r} cannot be stored: {self._error}"
+        return PermanentError._after_effect(reason, self.task)
+
     def release(self) -> None:
         _loops.post(self._engine().loop, self._release)
 
@@ -233,6 +247,7 @@ class Journal:
                 self._barrier = self._added
             if "took_ms" in addition.fields and not addition.name.startswith("$"):
                 self._last_outcome = self._added
+                self._last_step = addition.name
                 self._report_waiting_result()
 
     @property
@@ -244,6 +259,19 @@ class Journal:
             )
 
     @property
+    def has_begun(self) -> bool:
+        """Whether any attempt has begun a step, child or wait, as far as the entries show."""
+        with self.lock:
+            return any(
+                is_own(entry) or name.startswith((RUNNING, TRIED))
+                for name, entry in self.entries.items()
+            )
+
+    @property
+    def has_unwritten(self) -> bool:
+        return bool(self._buffer) or self.events.awaits_write(self.events.count)
+
+    @property
     def awaits_interruption(self) -> bool:
         return CANCEL in self.entries and _INTERRUPTED not in self.entries
 
@@ -252,7 +280,7 @@ class Journal:
         """Whether an addition has to be committed before a step may start."""
         return self._committed < self._barrier
 
-    def each_second(self, callback: Callable[[], bool]) -> None:
+    def each_tick(self, callback: Callable[[], bool]) -> None:
         """Calls back under the lock, until the callback returns false or the journal stops."""
 
         def tick() -> None:
@@ -419,7 +447,7 @@ class Journal:
             self.events.decide()
         await self._flush(suspend)
 
-    async def save(self, name: str, changes: Changes) -> QuorateError | None:
+    async def save(self, name: str, changes: Changes, extends: Json | None) -> QuorateError | None:
         """Commits what was added before, and then changes of the state. Returns their refusal.
 
         They get a write of their own, because a refusal must not cost the result of a step.
@@ -433,7 +461,8 @@ class Journal:
             fields = await self._encode_state_when_space(changes)
             async with self._request_lock:
                 if fields is not None:
-                    body = {"entries": [{"name": name, **fields}], "after": self.seq}
+                    entry = {"name": name, **fields, **({"extends": extends} if extends else {})}
+                    body = {"entries": [entry], "after": self.seq}
                     changed = await self._write_when_space(_Write(body, size=len(json.dumps(body))))
                     self._set_lacks_space(False)
                     self._merge(changed or [])
@@ -443,13 +472,12 @@ class Journal:
             return error
         return None
 
-    async def remark(self, note: Addition) -> None:
-        """Tries to write a note, without the buffered entries and events."""
-        body = {"task": self.task, "token": self._token, "after": self.seq}
+    async def try_last_write(self) -> None:
+        """Tries to store the notes and events of a failed attempt. They must not hide its failure."""
+        self._waits_for_space = False
         with suppress(QuorateError, NoSpace, TimeoutError):
-            async with asyncio.timeout(_REMARK_WAIT):
-                body["entries"] = [await self._encode(note)]
-                await self._engine().link.write(body, len(json.dumps(body)))
+            async with asyncio.timeout(_LAST_WRITE_WAIT):
+                await self.flush()
 
     async def _flush(self, suspend: Callable[[], Json | None] | None) -> None:
         wanted = self._added
@@ -530,7 +558,6 @@ class Journal:
                 self.events.drop(addition.events)
         elif entry := await self._encode_when_space(addition):
             self._note_start(addition, entry, write.body)
-            self._has_required_note |= addition.is_required
             write.body["entries"].append(entry)
             write.size += _size_of(entry)
             write.add_events(addition.events)
@@ -582,6 +609,8 @@ class Journal:
             try:
                 return await self._write(body, write.size)
             except NoSpace as refusal:
+                if not self._waits_for_space:
+                    raise
                 self._set_lacks_space(True)
                 deferral = wait.deferral(refusal)
                 if not (deferral and self._leave_to_next_attempt(body["entries"], deferral)):
@@ -654,7 +683,7 @@ class Journal:
             self.gate.on_suspending(True)
 
         try:
-            written = await self._under_lease(self._send(body, size))
+            written = await self._under_lease(self._engine().link.write(body, size))
         except Exception:
             if may_suspend:
                 self.gate.on_suspending(False)
@@ -670,14 +699,6 @@ class Journal:
         if written["more"]:
             entries += await self._changes(entries[-1]["seq"] if entries else self.seq)
         return entries
-
-    def _send(self, body: Json, size: int) -> Awaitable[Json]:
-        if self.has_level_27:
-            return self._engine().link.write(body, size)
-
-        needs_notes = self._has_required_note
-        self._has_required_note = False
-        return self._engine().write(body, size, needs_notes=needs_notes)
 
     async def _under_lease(self, request: Awaitable[T]) -> T:
         try:
@@ -763,4 +784,4 @@ def _creates_task(fields: Json) -> bool:
 
 def _is_running_note(name: str) -> bool:
     """Each attempt writes this note again."""
-    return name.startswith("$running/")
+    return name.startswith(RUNNING)

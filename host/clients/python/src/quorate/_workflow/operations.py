@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
 
 from .. import _loops
 from .._errors import StepFailed
+from .._stored.results import ResultCodec
 from .._values import from_inline
 from . import causes, dual
 from .journal import Addition
@@ -44,7 +44,7 @@ class StepPlan:
     retries: int
     backoff: float
     timeout: float | None
-    decode: Callable[[Any], Any]
+    codec: ResultCodec
     is_interruptible: bool = False
 
 
@@ -65,6 +65,10 @@ class Operation:
     is_claimed: bool = False
     # Whether it begins even if no branch waits for it.
     is_eager: bool = False
+    # Whether any branch has waited for it.
+    was_awaited: bool = False
+    # Whether any branch has got its outcome.
+    was_delivered: bool = False
     # Whether a graceful cancel had interrupted the handler when it was asked for.
     is_compensation: bool = False
     # The branch that has claimed it, with that branch's loop and, for a step, its context.
@@ -82,6 +86,8 @@ class Operation:
     # A step's failed tries in this attempt, and the error of the last one.
     failed_tries: int = 0
     last_error: str = ""
+    # The failed tries that a note has reported.
+    noted_tries: int = 0
     # Whether this attempt has called the step's function, or has created the entry.
     has_begun: bool = False
     # Whether an earlier attempt may have called the step's function.
@@ -101,6 +107,10 @@ class Operation:
     @property
     def is_send(self) -> bool:
         return self.kind == "step" and self.plan is None
+
+    @property
+    def is_attached_child(self) -> bool:
+        return self.kind == "child" and not (self.addition and self.addition.fields["detached"])
 
     @property
     def has_failed(self) -> bool:

@@ -5,7 +5,7 @@ from collections.abc import Generator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from .._errors import ChildFailed, PermanentError
+from .._errors import ChildFailed
 from .._values import Payload, from_inline
 from . import dual
 from .operations import Operation
@@ -80,10 +80,4 @@ def value_of(operation: Operation, data: bytes) -> Any:
         )
         return None if is_empty else Payload(data)
 
-    # A worker that uses the HTTP protocol may have recorded any bytes.
-    try:
-        parsed = json.loads(data)
-    except ValueError as error:
-        reason = f"the recorded result of the step {operation.name!r} is not JSON"
-        raise PermanentError(reason) from error
-    return operation.plan.decode(parsed)
+    return operation.plan.codec.decode(data, operation.entry.get("types"))

@@ -3,29 +3,29 @@
 import asyncio
 import contextvars
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from contextlib import suppress
-from functools import partial
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from typing import Any, NoReturn
 
 from .. import _loops
 from .._effects import Changes, Effects
 from .._errors import Cancelled, ChildFailed, PermanentError, QuorateError, StepFailed
-from .._failure import is_about_input
+from .._failure import is_about_input, is_cancel, is_final
 from .._turn import current_turn, in_task
 from . import dual, guard, quiet, steps
 from .events import StepTry
 from .gate import Gate, OpenGate
-from .history import failure_note
+from .history import Diverged
 from .journal import AttemptEnded, Journal, is_early_signal
 from .link import BlobUnavailable
+from .locks import Locks
 from .operations import Operation, State, Wait
 from .publisher import Publisher
 from .results import Handle, Winner, failure_of, value_of
 from .saves import Saves
 from .scheduler import Replayed, Scheduler
-from .settings import LEVEL_PAUSES, Settings
-from .state import SessionState, StoredState
+from .settings import Settings
+from .state import SessionState, Snapshot, StoredState
+from .unobserved import TaskWatch, is_attended
 
 
 class Run:
@@ -41,7 +41,12 @@ class Run:
         self._scheduler: Scheduler | None = None
         # The branch in which the handler started.
         self._root: object = None
+        # Whether the handler has returned, and only its children are left to wait for.
+        self._has_returned = False
         self._has_ended = False
+        self._locks = Locks()
+        # The tasks that have used the job while nothing waited for them.
+        self._unattended: dict[object, TaskWatch] = {}
         self._names: set[str] = set()
         # The coroutines that the handler has got, which it may pass to `all` or `first`.
         self._coroutines: dict[Coroutine[Any, Any, Any], Operation] = {}
@@ -49,17 +54,14 @@ class Run:
         self._publisher = Publisher(journal)
         if settings.is_replay:
             journal.events.expect_replay()
-        if settings.has_level_27:
-            journal.has_level_27 = True
-            journal.events.use_notes(settings.version)
+        journal.events.version = settings.version
         self._saves = Saves(journal)
         # In a checked replay, the place of each event.
         self.event_places: list[int] = []
         self.state: SessionState | None = None
         if turn := settings.turn:
             # A checked replay has no lease, so it cannot ask for the end of a list.
-            reads_tails = settings.has_level_27 and not settings.is_check
-            stored = StoredState(journal, turn.state, reads_tails=reads_tails)
+            stored = StoredState(journal, turn.state, reads_tails=not settings.is_check)
             self.state = SessionState(self, stored)
         # Set by `finish`, if anything has to commit with the result.
         self.effects: Effects | None = None
@@ -67,13 +69,22 @@ class Run:
         self.is_replayable = False
         # Set by `finish`, if the input does not decode and no attempt has done any work with it.
         self.has_bad_input = False
+        # Set by `finish` after a failure, if any attempt has begun a step, child or wait.
+        self.has_begun = False
 
     def enter(self) -> None:
         """Marks the caller as the handler's main branch."""
         self._root = dual.branch()
         quiet.owner.set(self._journal)
+        self._locks.enter()
         in_task.set(True)
         current_turn.set(self.settings.turn)
+
+    @property
+    def pauses(self) -> bool:
+        """Whether a failure pauses the run, instead of making it a dead letter."""
+        has_begun = self.has_begun or self._journal.has_begun
+        return self.settings.pauses_from_start or (self.settings.pauses and has_begun)
 
     @property
     def is_cancelling(self) -> bool:
@@ -135,18 +146,13 @@ class Run:
         elif not self._journal.is_stopped:
             self._publisher.emit(data, self.calling_step())
 
-    def require_level_27(self, method: str) -> None:
-        if not self.settings.has_level_27:
-            raise QuorateError(f"`{method}` needs feature level {LEVEL_PAUSES}", "unsupported", 501)
-
-    async def save(self, changes: Changes) -> None:
+    async def save(self, snapshot: Snapshot) -> None:
         """A save is delivered like a read, whether or not this attempt has to write it."""
-        self.require_level_27("job.state.save")
         if self.settings.is_check:
             return await self.read(None)
 
         with self._lock:
-            save = self._saves.begin(changes)
+            save = self._saves.begin(snapshot)
 
         async def write() -> None:
             # The handler must not act on a refusal, because a replay may skip this save.
@@ -169,7 +175,7 @@ class Run:
         wait = Wait([Operation("$state", "read", fetch=fetch, state=State.SETTLED)])
         with self._lock:
             scheduler = self._started()
-            if self._has_ended or scheduler.has_ended:
+            if self._has_returned or self._has_ended or scheduler.has_ended:
                 raise AttemptEnded
             scheduler.has_branches |= wait.branch is not self._root
             wait.operations[0].is_compensation = scheduler.cancellation.has_interrupted
@@ -208,7 +214,9 @@ class Run:
             operation.is_eager = True
             branch = dual.branch()
             loop = dual.running_loop()
-            self._claim(self._enter(branch, loop), operation, branch, loop)
+            scheduler = self._enter(branch, loop)
+            self._claim(scheduler, operation, branch, loop)
+            self._note_lock(scheduler, [operation])
 
     async def one(self, operation: Operation) -> Any:
         wait = await self._wait(Wait([operation]))
@@ -235,20 +243,55 @@ class Run:
     async def finish(self, error: BaseException | None) -> None:
         """Records the steps that still run, and what is buffered, after the handler has ended."""
         try:
-            is_checked = self.settings.is_replay and (
-                self.settings.is_check or self.settings.is_strict
-            )
-            may_be_bad_input = self.settings.pauses and is_about_input(error)
-            if self._scheduler or is_checked or may_be_bad_input:
-                await self._finish(error)
-            self.has_bad_input = may_be_bad_input and not self._journal.has_work
-            if error is None:
-                self.effects = await self._collect_effects()
-                self.is_replayable = self._journal.has_work
-            if self._journal.deferral:
-                raise self._journal.deferral
+            await self._finish(error)
+        except (Exception, Cancelled) as ending:
+            await self._wind_up(ending)
+            raise
+        else:
+            if error:
+                await self._wind_up(error)
         finally:
             self._has_ended = True
+
+    async def _finish(self, error: BaseException | None) -> None:
+        if error is None and dual.running_loop():
+            # A task that the handler has only just created gets to ask for its step.
+            await asyncio.sleep(0)
+
+        settings = self.settings
+        is_checked = settings.is_check or settings.is_strict or error is not None
+        if self._scheduler or self._coroutines or (settings.is_replay and is_checked):
+            with self._lock:
+                scheduler = self._started()
+            await self._finish_journal(scheduler, error)
+
+        if error is None:
+            self.effects = await self._collect_effects()
+            self.is_replayable = self._journal.has_work
+        if self._journal.deferral:
+            raise self._journal.deferral
+
+    async def _wind_up(self, error: BaseException) -> None:
+        """Stores the notes of failed steps, and the events that are to outlast the failure."""
+        journal = self._journal
+        scheduler = self._scheduler
+        with self._lock:
+            self.has_begun = journal.has_begun or bool(scheduler and scheduler.has_begun)
+            self.has_bad_input = is_about_input(error) and not self.has_begun
+            if self.settings.is_check:
+                return
+
+            journal.events.seal(has_failed=True)
+            # The events of code that has diverged are no part of this run.
+            if (is_final(error) or self.is_stopping) and not isinstance(error, Diverged):
+                journal.events.keep_all()
+            # A compensation that goes on to raise `Cancelled` has dealt with its failures.
+            if scheduler and not is_cancel(error):
+                scheduler.failures.note_unrecorded(last=scheduler.failures.behind(error))
+            has_unwritten = journal.has_unwritten
+
+        if has_unwritten:
+            await dual.result(journal.start(journal.try_last_write, is_awaited=True))
 
     def leave(self) -> None:
         """Closes the coroutines that `all` or `first` took, which Python would call never awaited."""
@@ -268,35 +311,23 @@ class Run:
         if journal.events.count:
             journal.check()  # a write of events may have been refused
 
+        changes: Changes = {}
+        if self.state:
+            snapshot = self.state._snapshot()
+            if snapshot.unread:
+                await journal.request(snapshot.fetch)
+            changes = self._saves.unsaved(snapshot.changes())
+
         with self._lock:
             events = journal.events.for_completion()
-        changes = self.state._snapshot() if self.state else {}
         return Effects(changes, events) if changes or events else None
 
-    async def _finish(self, error: BaseException | None) -> None:
-        with self._lock:
-            scheduler = self._started()
-        try:
-            await self._finish_journal(scheduler, error)
-        except StepFailed as failure:  # of a started step that the handler has left behind
-            await self._note_failing_step(scheduler, failure)
-            raise
-        if error:
-            await self._note_failing_step(scheduler, error)
-
-    async def _note_failing_step(self, scheduler: Scheduler, error: BaseException) -> None:
-        if self.settings.is_check or not self.settings.has_level_27:
-            return
-        with self._lock:
-            step = scheduler.failures.behind(error)
-        if step:
-            note = failure_note(step.name, step.failed_tries, step.last_error)
-            written = self._journal.start(partial(self._journal.remark, note), is_awaited=True)
-            await dual.result(written)
-
     async def _finish_journal(self, scheduler: Scheduler, error: BaseException | None) -> None:
+        # An error that only comes up after the handler has ended.
+        late_error: BaseException | None = None
         try:
             if error is None:
+                self._refuse_unstarted(scheduler)
                 await self._await_started_steps(scheduler)
             await self._let_branches_compensate(scheduler, has_succeeded=error is None)
             if scheduler.needs_journal and not (scheduler.has_ended or self._journal.is_loaded):
@@ -304,25 +335,77 @@ class Run:
             with self._lock:
                 if not scheduler.has_ended:
                     self._stage_the_rest(scheduler, error)
-        finally:
-            with self._lock:
-                self._journal.events.seal(has_failed=error is not None)
-                scheduler.end(error)
-            await self._until(lambda: not scheduler.steps.are_running)
+            if error is None:
+                await self._await_children(scheduler)
+        except BaseException as failure:  # noqa: BLE001 - raised once the rest is recorded
+            error = late_error = failure
 
-        # The handler's error says more than a failure to write.
-        has_failed = error is not None and not isinstance(error, AttemptEnded)
-        with suppress(*[PermanentError, QuorateError] if has_failed or scheduler.ending else []):
+        with self._lock:
+            self._journal.events.seal(has_failed=error is not None)
+            scheduler.end(error)
+        await self._until(lambda: not scheduler.steps.are_running)
+
+        try:
             if not self.settings.is_check:
                 await self._journal.commit()
-        if scheduler.ending:
-            raise scheduler.ending
+        except (PermanentError, QuorateError) as refusal:
+            # The handler's error says more than a failure to write.
+            if error is None or isinstance(error, AttemptEnded):
+                late_error = refusal
+
+        if ending := self._journal.lost_result() or scheduler.ending or late_error:
+            raise ending
+
+    def _refuse_unstarted(self, scheduler: Scheduler) -> None:
+        """Completing the task would report a success for a step that lacks its `await`."""
+        for coroutine, step in list(self._coroutines.items()):
+            is_lost = step.kind == "step" and not step.is_claimed and _is_unstarted(coroutine)
+            if is_lost and not self.is_cancelling:
+                coroutine.close()
+                reason = f"the step {step.name!r} never ran, because the handler did not await it"
+                with self._lock:
+                    scheduler.refuse(PermanentError(reason))
 
     async def _await_started_steps(self, scheduler: Scheduler) -> None:
         with self._lock:
-            unawaited = [] if scheduler.has_ended else scheduler.unawaited()
+            if scheduler.has_ended:
+                return
+            unawaited = list(dict.fromkeys([*scheduler.unawaited(), *self._forgotten(scheduler)]))
         if unawaited:
             _results(await self._wait(Wait(unawaited)))
+
+    def _forgotten(self, scheduler: Scheduler) -> Iterator[Operation]:
+        """The steps and children of the tasks that the handler has created, and never looked at."""
+        if self.is_cancelling:
+            return
+
+        def is_forgotten(branch: object) -> bool:
+            return branch in self._unattended and self._unattended[branch].is_forgotten
+
+        yield from (step for step in scheduler.failures.unseen() if is_forgotten(step.branch))
+        for wait in scheduler.waits:
+            if wait.needs_all and is_forgotten(wait.branch):
+                yield from (one for one in wait.operations if one.kind in ("step", "child"))
+
+    async def _await_children(self, scheduler: Scheduler) -> None:
+        """Completing the task would cancel the attached children that nobody has awaited."""
+        with self._lock:
+            if scheduler.has_ended or self.is_cancelling:
+                return
+            if not (children := scheduler.unawaited_children()):
+                return
+
+            self._has_returned = True
+            scheduler.dismiss_waits()
+            wait = Wait(children)
+            scheduler.add_wait(wait)
+        await self._delivery(scheduler, wait)
+
+        for failure in map(failure_of, children):
+            if isinstance(failure, ChildFailed):
+                # The handler has had no chance to deal with it, so even a permanent one pauses.
+                failure._ends_run = False
+                raise failure
 
     async def _let_branches_compensate(self, scheduler: Scheduler, *, has_succeeded: bool) -> None:
         """`gather` raises its first `Cancelled` while the other branches still compensate."""
@@ -353,6 +436,10 @@ class Run:
             children[0].name if children else None
         ):
             return
+        if children and not scheduler.check_locks():
+            return
+        if overdue := scheduler.overdue(children):
+            return scheduler.stop(overdue)
 
         branches = [child.branch for child in children]
         if error is None or any(
@@ -380,7 +467,7 @@ class Run:
         """Checks that the calling branch may use a workflow method."""
         scheduler = self._started()
         self._journal.check()
-        if self._has_ended or scheduler.has_ended:
+        if self._has_returned or self._has_ended or scheduler.has_ended:
             raise AttemptEnded
         if (step := steps.current.get()) and step[0] is self._journal:
             raise PermanentError(
@@ -388,6 +475,7 @@ class Run:
                 " call it in the handler"
             )
 
+        scheduler.root = self._root
         scheduler.has_branches |= branch is not self._root
         if loop:
             quiet.owner.set(self._journal)
@@ -450,8 +538,19 @@ class Run:
             scheduler = self._enter(wait.branch, wait.loop)
             for operation in wait.operations:
                 self._claim(scheduler, operation, wait.branch, wait.loop)
+            self._note_lock(scheduler, wait.operations)
+            self._watch_if_unattended(wait.branch)
             scheduler.add_wait(wait)
         return await self._delivery(scheduler, wait)
+
+    def _note_lock(self, scheduler: Scheduler, operations: list[Operation]) -> None:
+        if lock := self._locks.over_caller():
+            scheduler.on_under_lock(operations, lock)
+
+    def _watch_if_unattended(self, branch: object) -> None:
+        is_new = branch is not self._root and branch not in self._unattended
+        if is_new and isinstance(branch, asyncio.Task) and not is_attended(branch):
+            self._unattended[branch] = TaskWatch(branch)
 
     async def _delivery(self, scheduler: Scheduler, wait: Wait) -> Wait:
         try:

@@ -3,7 +3,7 @@
 Whenever the handler is quiet, the scheduler does the first of these that applies:
 
 1. It delivers the outcome with the lowest position among those that the handler waits for.
-2. It interrupts the handler, if a graceful cancel is pending.
+2. It interrupts the handler, if a graceful cancel is pending and the handler has not diverged.
 3. It begins the entries that the journal lacks, unless the handler has diverged or the worker
    hands the task over.
 
@@ -16,19 +16,19 @@ import itertools
 import logging
 import math
 import time
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from concurrent.futures import Future
 
 from .. import _handover, _loops
-from .._errors import ChildFailed, PermanentError
-from .._retry_later import HandedOver, RetryLater
+from .._errors import Cancelled, ChildFailed, PermanentError
+from .._retry_later import HandedOver
 from .._values import from_inline
-from . import dual, quiet
+from . import dual, locks, quiet, upgrade
 from .cancels import Cancellation
 from .events import Emitted
 from .failures import Failures
 from .gate import Gate
-from .history import RETRY, Diverged, History
+from .history import RETRY, Diverged, History, way_forward
 from .journal import AttemptEnded, Journal
 from .link import BlobUnavailable, Json
 from .operations import AT_ONCE, Operation, Position, State, Wait
@@ -44,8 +44,8 @@ log = logging.getLogger("quorate")
 # counts as a divergence. A wrong verdict costs more if it stops the task.
 _DOUBT = 0.1
 _DOUBT_STRICT = 1.0
-# Seconds for which a divergence defers a task that is being cancelled.
-_DIVERGED_DELAY = 2.0
+# A pool's thread is never known to be quiet, and its later items may not even have started.
+_DOUBT_THREADS = 10.0
 
 
 class Replayed(Exception):
@@ -61,24 +61,29 @@ class Scheduler:
         self._journal = journal
         self._settings = settings
         self._gate = gate
-        self.history = History()
+        self.history = History(journal.task, {}, checks_waits=False)
         self.steps = Steps(journal, publisher, gate)
         self.cancellation = Cancellation(journal)
-        self.failures = Failures(journal, pauses=settings.pauses)
+        self.failures = Failures(journal)
         self.native = NativeEvents()
         self._suspension = Suspension(journal, settings.run_timeout)
 
         self.has_branches = False
-        # The order of threads cannot be repeated, so they are not checked.
+        # The branch in which the handler started.
+        self.root: object = None
         self.has_threads = False
+        # Whether a thread may be repeating a failed step. Its pool went on to later items then.
+        self._may_threads_lag = False
+        # Whether this attempt has begun a step, child or wait.
+        self.has_begun = False
         self.active_at = time.monotonic()
         # The error that ends the attempt, whatever the handler makes of it.
-        self.ending: Exception | None = None
+        self.ending: Exception | Cancelled | None = None
         self.has_ended = False
         # Set while new work is held back. It ends the attempt once the running steps are recorded.
-        self._deferral: RetryLater | None = None
+        self._deferral: Exception | None = None
         # A turn that pauses on failure runs even if it was stopped before it started.
-        self.needs_journal = settings.is_replay or settings.is_repeat or settings.pauses
+        self.needs_journal = settings.is_replay or settings.is_repeat or settings.pauses_from_start
         # Whether an earlier attempt may have got as far as the handler is now.
         self._may_repeat = settings.is_replay or settings.is_repeat
 
@@ -95,6 +100,9 @@ class Scheduler:
         self._abandoned: list[Operation] = []
         # The steps from `job.start`, which go on although no branch may wait for them.
         self._started: list[Operation] = []
+        # What the handler has asked or waited for under a lock, and the name of that lock.
+        self._locked: dict[Operation, str] = {}
+        self._has_announced = False
 
         self._loop: asyncio.AbstractEventLoop | None = None
         # The loop to which another thread has posted a poke that has not arrived yet.
@@ -128,9 +136,18 @@ class Scheduler:
         self._arrived.append(wait)
         for operation in wait.operations:
             operation.waits[wait] = None
+            operation.was_awaited = True
         self._loop = wait.loop or self._loop
         self.active_at = time.monotonic()
         self.poke()
+
+    def on_under_lock(self, operations: list[Operation], lock: str) -> None:
+        self._locked.update(dict.fromkeys(operations, lock))
+
+    def dismiss_waits(self) -> None:
+        """Unwinds the branches that a handler has left behind, such as the losers of a race."""
+        for wait in list(self._waits):
+            self._end_wait(wait, AttemptEnded())
 
     def abandon(self, wait: Wait) -> None:
         """The branch has been cancelled."""
@@ -162,6 +179,17 @@ class Scheduler:
         return [
             one for one in asked if one.kind == "child" and one.is_eager and one.state is State.NEW
         ]
+
+    def unawaited_children(self) -> list[Operation]:
+        """The attached children that have not succeeded, and for which no branch has waited."""
+        entries = self._journal.entries
+
+        def is_due(child: Operation) -> bool:
+            has_succeeded = child.state is State.SETTLED and not child.has_failed
+            is_old = child.name in entries and upgrade.is_old(entries[child.name], entries)
+            return not (child.was_awaited or has_succeeded or is_old)
+
+        return [one for one in self._operations.values() if one.is_attached_child and is_due(one)]
 
     def unawaited(self) -> list[Operation]:
         """The started steps that have not succeeded, and that the handler has not dealt with."""
@@ -197,6 +225,7 @@ class Scheduler:
         if not self.has_threads:
             self.failures.keep_all(even_unseen=backs_off)
         self.failures.keep_undelivered(even_unseen=backs_off)
+        self.failures.note_unrecorded()
 
     # The side of the steps and the journal.
 
@@ -231,9 +260,11 @@ class Scheduler:
         self._journal.start(self._journal.flush)
         self._notify()
 
-    def stop(self, error: Exception) -> None:
+    def stop(self, error: Exception | Cancelled) -> None:
         """Unwinds the handler as a suspension does, so that it cannot take this for a failure."""
-        if not (self.ending or self._journal.is_stopped):
+        # Any other ending could let a step whose effect is unrecorded run again.
+        overrides = isinstance(error, PermanentError) and error._until_retry
+        if (overrides or not self.ending) and not self._journal.is_stopped:
             self.ending = error
             self._journal.events.seal(has_failed=True)
             self._close()
@@ -275,8 +306,7 @@ class Scheduler:
     def _close(self) -> None:
         self.has_ended = True
         self.steps.drain()
-        for wait in list(self._waits):
-            self._end_wait(wait, AttemptEnded())
+        self.dismiss_waits()
         self._notify()
 
     def _notify(self) -> None:
@@ -342,7 +372,7 @@ class Scheduler:
         self.native.on_quiet()
         if self.cancellation.is_pending:
             self._interrupt()
-        elif self._may_begin():
+        elif self.check_locks() and self._may_begin():
             self._begin()
         if not (self.has_ended or self._settings.is_check):
             self._suspension.watch(self)
@@ -384,7 +414,9 @@ class Scheduler:
         """Looks up what the handler has asked for since it was last quiet."""
         if not self._is_loaded:
             self._is_loaded = True
-            self.history = History(self._journal.entries.values(), _checked_waits(self._settings))
+            self.history = History(
+                self._journal.task, self._journal.entries, checks_waits=self._settings.is_strict
+            )
             self._gate.on_step(self.history.longest_step)
 
         unresolved = self._unresolved
@@ -410,12 +442,18 @@ class Scheduler:
                 advice = "list it in the task's `after`"
                 raise PermanentError(f"the task has no completed dependency {name!r}; {advice}")
         except PermanentError as error:
+            if operation.kind != "dependency":
+                error.args = (f"{error}; {way_forward(self._journal.task, name)}",)
             operation.error = error
             operation.state = State.SETTLED
             return self.stop(error) if operation.kind == "child" else None
 
         self._operations[name] = operation
         self.history.on_asked(name)
+        if not entry and self._is_thread(operation):
+            # Release 0.1.0 left no note of a failed step.
+            is_upgraded = upgrade.has_old_entries(self._journal.entries)
+            self._may_threads_lag |= is_upgraded or self.history.was_tried(name)
         self.native.on_looked_up(operation, None if entry else self.history)
         if entry and operation.kind == "step" and self.history.was_abandoned(name):
             self._withheld.append(operation)
@@ -485,6 +523,7 @@ class Scheduler:
             for operation in wait.operations:
                 operation.is_eager &= operation.kind == "child"
             self.failures.on_delivered(wait.branch, met)
+            self.cancellation.on_delivered(met, len(self._operations))
             self._move_past(met)
             # A read is no result: the handler still reacts to whatever came before it.
             if not (met and met[0].kind == "read"):
@@ -566,7 +605,11 @@ class Scheduler:
                 return
             if self._holds_until(self.cancellation.steps_deadline):
                 return
-        if not self.cancellation.has_reached_place(waits):
+        has_reached_place = self.cancellation.has_reached_place(waits)
+        is_repeat = has_reached_place and self.cancellation.place is not None
+        if not (is_repeat or self._may_interrupt()):
+            return
+        if not has_reached_place:
             if self._holds_until(self.active_at + _DOUBT_STRICT):
                 return
         elif self.has_threads and self._holds_until(self.active_at + _DOUBT):
@@ -586,12 +629,24 @@ class Scheduler:
                 )
                 operation.state = State.SETTLED
         self._new.clear()
+        self._locked.clear()
 
         self.native.on_delivered(is_failure=True, is_interruption=True)
         for wait in waits:
             self._abandoned += [one for one in wait.pending if one.state is State.RUNNING]
             self._end_wait(wait, self.cancellation.error(wait))
         self.poke()
+
+    def _may_interrupt(self) -> bool:
+        """A handler that is behind its journal may not have reached the code that compensates."""
+        skipped = self.history.skipped_before(self.cancellation.recorded_seq)
+        if not (skipped and self._settings.is_strict) or self._are_threads_behind():
+            return True
+
+        delay = max(self.history.timer_hold or 0, self._doubt)
+        if self._holds_until(self.active_at + delay) or self._release_withheld():
+            return False
+        return self._diverge(self.history.diverged("met its cancel", skipped), is_fatal=True)
 
     def _may_begin(self) -> bool:
         """Holds new work back, or stops the attempt, if the handler has left the journal's path."""
@@ -611,11 +666,38 @@ class Scheduler:
                 return False
             self.stop(self.history.verdict(new) or Replayed())
             return False
-        has_skipped = self.history.skipped or self.history.skipped_wait
-        if new and has_skipped and not (self._is_checked or self.has_threads):
-            doubt = _DOUBT_STRICT if self._settings.is_strict else _DOUBT
-            return not self._holds_until(self.active_at + doubt) and self.check_path(new)
+        if new and not self._is_checked and self.history.skipped and not self._are_threads_behind():
+            return not self._holds_until(self.active_at + self._doubt) and self.check_path(new)
         return new is not None
+
+    @property
+    def _doubt(self) -> float:
+        if not self._settings.is_strict:
+            return _DOUBT
+        return _DOUBT_THREADS if self.has_threads else _DOUBT_STRICT
+
+    def _is_thread(self, operation: Operation) -> bool:
+        return not operation.loop and operation.branch is not self.root
+
+    def _are_threads_behind(self) -> bool:
+        """Whether the recorded entries may belong to items for which a pool has no thread yet."""
+        return self._may_threads_lag and any(
+            not wait.loop and wait.branch is not self.root for wait in self._waits
+        )
+
+    def check_locks(self) -> bool:
+        """Stops the attempt if it would begin or wait under a lock. Recorded outcomes may replay."""
+        for operation, lock in self._locked.items():
+            if operation.kind != "patch" and operation.state is not State.SETTLED:
+                self.refuse(locks.refusal(operation.kind, operation.name, lock))
+                return False
+        self._locked.clear()
+        return True
+
+    def refuse(self, error: PermanentError) -> None:
+        """Stops the attempt for a fault of its code, even before the run's first step."""
+        error._pauses_run = self._settings.pauses
+        self.stop(error)
 
     def _passes_marks(self, new: str) -> bool:
         # Work that also follows events outside the journal may only have changed its order.
@@ -636,7 +718,7 @@ class Scheduler:
         """Returns whether the handler may begin `new`, or end."""
         if new and not self._passes_marks(new):
             return False
-        if self._is_checked or self.has_threads or not self._is_loaded:
+        if self._is_checked or not self._is_loaded:
             return True
         self._is_checked = True
         return self._diverge(self.history.divergence(new), is_fatal=self._settings.is_strict)
@@ -644,13 +726,9 @@ class Scheduler:
     def _diverge(self, divergence: Diverged | None, *, is_fatal: bool) -> bool:
         if divergence and is_fatal:
             # Failing would skip the compensation, which a worker with other code may yet run.
-            defers = self.cancellation.is_requested and not self._settings.is_check
-            if defers and not self._settings.has_level_27:
-                self.stop(RetryLater(_DIVERGED_DELAY, str(divergence)))
-            else:
-                # During a cancel, the cluster defers a run that pauses, or ends it at a stop.
-                divergence._pauses_run |= defers
-                self.stop(divergence)
+            # During a cancel, the cluster defers a run that pauses, or ends it at a stop.
+            divergence._pauses_run |= self.cancellation.is_requested and not self._settings.is_check
+            self.stop(divergence)
             return False
         if divergence and (warning := self.history.warning(divergence)):
             log.warning("task %s: %s", self._journal.task, divergence)
@@ -660,7 +738,9 @@ class Scheduler:
     def _begin(self) -> None:
         if any(operation.loop for operation in self._new):
             self.failures.keep_all()
+        self.failures.note_unrecorded()
 
+        self._deferral = self._deferral or self.overdue(self._new)
         if any(operation.kind == "step" for operation in self._new) and self._gate.is_closed():
             self._deferral = self._deferral or HandedOver()
         if self._deferral:
@@ -672,12 +752,32 @@ class Scheduler:
             self.stage(operation)
         self._new = {one: None for one in self._new if one.state is State.NEW}
 
+        self._announce_first_steps()
+
         # A step's side effect may depend on the children and decisions before it.
         if (self._new and self._journal.holds_up_steps) or any(map(self._is_urgent, staged)):
             return self._pause_for(self._journal.start(self._journal.flush))
         for operation in self._new:
             self.steps.start(operation, self)
         self._new.clear()
+        self.has_begun = True
+
+    def overdue(self, operations: Iterable[Operation]) -> PermanentError | None:
+        """Another try of a step is no further work, so a failing compensation goes on."""
+        for operation in operations:
+            if not (operation.tries or self.history.was_tried(operation.name)):
+                return self.cancellation.overdue(operation.name)
+        return None
+
+    def _announce_first_steps(self) -> None:
+        """A cancel takes a run with an empty journal for a plain task, and compensates nothing."""
+        if self._has_announced or not (self._new and self._settings.steps_may_block):
+            return
+
+        self._has_announced = True
+        if not self._journal.has_begun:
+            for operation in self._new:
+                self.steps.note_running(operation, 0, precedes_steps=True)
 
     def _is_urgent(self, operation: Operation) -> bool:
         """Whether an entry must not wait for the write that suspends the task."""
@@ -693,13 +793,7 @@ class Scheduler:
             self._journal.add(operation.mark)
         self._journal.add(operation.addition)
         operation.state = State.PENDING
-        operation.has_begun = True
+        operation.has_begun = self.has_begun = True
 
         fields = operation.addition.fields
         operation.start_timer(fields.get("sleep_ms", fields.get("timeout_ms")))
-
-
-def _checked_waits(settings: Settings) -> tuple[str, ...]:
-    if settings.pauses:
-        return "signal", "sleep"
-    return ("signal",) if settings.is_strict else ()

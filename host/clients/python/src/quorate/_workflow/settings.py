@@ -5,20 +5,17 @@ from dataclasses import dataclass
 from .._turn import Turn
 from .link import Json
 
-# The feature level of pauses, versions, saves and stops.
-LEVEL_PAUSES = 27
-
 
 @dataclass(frozen=True)
 class Settings:
     is_replay: bool = False
-    is_strict: bool = False
+    is_strict: bool = True
     step_retries: int = 0
-    # Whether the handler has `on_failure="pause"`.
-    pauses: bool = False
+    # Whether a failure pauses a run that has begun a step, child or wait, and every turn.
+    pauses: bool = True
+    # Whether it also pauses a plain task, as with `on_failure="pause"`.
+    pauses_plain_tasks: bool = False
     version: str | None = None
-    # A lease names the level only from 27 on.
-    feature_level: int = 0
     run_timeout: float | None = None
     # Whether the attempt ends, with `Replayed`, where it would write or wait.
     is_check: bool = False
@@ -29,7 +26,9 @@ class Settings:
     entries: list[Json] | None = None
     # How many attempts in a row this worker has deferred.
     deferrals: int = 0
+    # Whether a step's function can keep the engine from running, as in a sandbox.
+    steps_may_block: bool = False
 
     @property
-    def has_level_27(self) -> bool:
-        return self.feature_level >= LEVEL_PAUSES
+    def pauses_from_start(self) -> bool:
+        return self.pauses and (self.pauses_plain_tasks or self.turn is not None)

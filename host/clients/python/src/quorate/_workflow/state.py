@@ -1,14 +1,22 @@
 """A turn's view of its session's state: the stored values, under the turn's own changes."""
 
 import json
+import logging
 import threading
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from .._effects import Append, Changes
 from .._errors import PermanentError, QuorateError
+from .._stored import companions, shapes
+from .._stored.classes import Known
+from .._stored.conversions import Loss
+from .._stored.packing import Unstorable, new_encoder, pack
+from .._stored.shapes import Shape
+from .._stored.unpacking import Unpacker
 from .._typed import decoder
 from .._values import compact_json, from_inline, is_count, tail
 from . import dual
@@ -18,9 +26,19 @@ from .link import Json
 if TYPE_CHECKING:
     from .run import Run
 
+log = logging.getLogger("quorate")
+
 # The API's limits on a key, and on the whole state.
 _KEY_BYTES_MAX = 256
 _STATE_BYTES_MAX = 64 << 20
+
+_encoder = new_encoder(ensure_ascii=False)
+
+
+@dataclass(frozen=True)
+class _Value:
+    data: bytes
+    shape: Shape
 
 
 @dataclass
@@ -31,23 +49,97 @@ class _List:
     extends_stored: bool
     # Each part is the JSON of an item, except that the first may have all items of a `set`.
     parts: list[bytes] = field(default_factory=list)
+    # One for each item.
+    shapes: list[Shape] = field(default_factory=list)
     size: int = 0
 
-    def add(self, key: str, part: bytes) -> None:
+    def add(self, key: str, part: bytes, item_shapes: Iterable[Shape]) -> None:
         _check_size(key, self.size + len(part))
         self.parts.append(part)
+        self.shapes += item_shapes
         self.size += len(part) + len(b",")
 
-    def encode(self, last: int | None = None) -> bytes:
-        """Returns a JSON array that has at least the `last` items."""
-        return b"[" + b",".join(self.parts if last is None else tail(self.parts, last)) + b"]"
+    def pop(self) -> None:
+        self.size -= len(self.parts.pop()) + len(b",")
+        self.shapes.pop()
 
-    def snapshot(self) -> bytes | Append:
-        return Append(self.encode()) if self.extends_stored else self.encode()
+    def copy(self, last: int | None = None) -> "_Items":
+        """Returns at least the `last` items."""
+        parts = self.parts if last is None else tail(self.parts, last)
+        count = len(self.shapes) if len(parts) == len(self.parts) else len(parts)
+        data = b"[" + b",".join(parts) + b"]"
+        return _Items(data, tail(self.shapes, count), self.extends_stored)
+
+
+@dataclass(frozen=True)
+class _Items:
+    """A `_List` as it was at one moment. `data` is a JSON array."""
+
+    data: bytes
+    shapes: list[Shape]
+    extends_stored: bool
+
+
+class Snapshot:
+    """All changes of a turn up to one moment."""
+
+    def __init__(
+        self, stored: "StoredState", changes: dict[str, _Value | _Items | None], typed: set[str]
+    ) -> None:
+        self._stored = stored
+        self._changes = changes
+        self._typed = typed
+
+    @property
+    def unread(self) -> list[str]:
+        """The lists whose stored ends `changes` needs, because the digests of new items cover them."""
+        return [
+            key
+            for key, it in self._changes.items()
+            if isinstance(it, _Items) and it.extends_stored and any(it.shapes)
+            if not self._stored.knows(key, companions.CONTEXT_ITEMS)
+        ]
+
+    async def fetch(self) -> None:
+        """Runs on the link's loop."""
+        for key in self.unread:
+            await self._stored.fetch(key, companions.CONTEXT_ITEMS)
+
+    def changes(self) -> Changes:
+        """Returns the changes of the keys and their companions, once nothing is `unread`."""
+        changes: Changes = {}
+        for key, change in self._changes.items():
+            companion = companions.key_of(key)
+            records = self._records(key, change)
+
+            if isinstance(change, _Items) and change.extends_stored:
+                changes[key] = Append(change.data)
+                # An earlier save of this turn may have changed the companion.
+                if key in self._typed:
+                    changes[companion] = Append(compact_json(records))
+            else:
+                changes[key] = change.data if change else None
+                if key in self._typed or not self._stored.lacks(companion):
+                    changes[companion] = compact_json(records) if records else None
+        return changes
+
+    def _records(self, key: str, change: _Value | _Items | None) -> list[companions.Record]:
+        if isinstance(change, _Value) and change.shape:
+            return companions.of_value(json.loads(change.data), change.shape)
+        if not (isinstance(change, _Items) and any(change.shapes)):
+            return []
+
+        before = []
+        if change.extends_stored:
+            # The cluster refuses an append to anything but a list.
+            with suppress(ValueError):
+                stored = json.loads(self._stored.value(key, companions.CONTEXT_ITEMS) or b"[]")
+                before = stored if isinstance(stored, list) else []
+        return companions.of_items(before, json.loads(change.data), change.shapes)
 
 
 class SessionState:
-    """JSON values by key. The changes commit when the turn completes, or else as far as saved.
+    """Values by key. The changes commit when the turn completes, or else as far as saved.
 
     Await `get`, `keys` and `save` in an `async` handler; in any other handler they block. A step may
     read the state, but may not change it.
@@ -60,14 +152,17 @@ class SessionState:
     def __init__(self, _run: "Run", _stored: "StoredState") -> None:
         self._run = _run
         self._stored = _stored
-        self._changes: dict[str, bytes | _List | None] = {}
+        self._changes: dict[str, _Value | _List | None] = {}
+        # The keys to which the turn has given more than plain JSON, even if it has replaced that.
+        self._typed: set[str] = set()
+        self._classes: Known = {}
         # Guards `_changes`, because several threads of a handler may append to one list.
         self._lock = threading.Lock()
 
     def get(
         self, key: str, default: object = None, *, returns: object = None, last: int | None = None
     ) -> Any:
-        """Returns a copy of a value, decoded into the type `returns`, or else `default`.
+        """Returns an equal copy of a value, converted to the type `returns`, or else `default`.
 
         With `last`, the value must be a list, and only that many items from its end are read.
         """
@@ -78,27 +173,25 @@ class SessionState:
         return dual.perform(self._keys())
 
     def set(self, key: str, value: object) -> None:
-        """Sets a key to the JSON form that `value` has now."""
+        """Sets a key to a copy of `value`, which may be whatever a step can return."""
         self._check_change(key)
-        data = _encode(key, value)
-        _check_size(key, len(data))
+        packed = self._pack(key, value)
+        _check_size(key, len(packed.data))
 
         with self._lock:
-            self._changes[key] = data
+            self._changes[key] = packed
 
     def append(self, key: str, item: object) -> None:
-        """Adds the JSON form that `item` has now to a list, without writing the rest again.
+        """Adds a copy of `item` to a list, without writing the rest again.
 
         A key without a value becomes a list, and any other value fails the turn.
-        It needs feature level 27.
         """
         self._check_change(key)
-        self._run.require_level_27("job.state.append")
-        data = _encode(key, item)
+        packed = self._pack(key, item)
 
         with self._lock:
             changed = self._list_of(key)
-            changed.add(key, data)
+            changed.add(key, packed.data, [packed.shape])
             self._changes[key] = changed
 
     def delete(self, key: str) -> None:
@@ -111,7 +204,7 @@ class SessionState:
         """Commits the changes so far, so that they stay even if the turn fails or is stopped.
 
         Others see them once the turn has ended, and a later attempt still starts from the state
-        before the turn. It never raises `Cancelled`, and needs feature level 27.
+        before the turn. It never raises `Cancelled`.
         """
         return dual.perform(self._save())
 
@@ -123,12 +216,25 @@ class SessionState:
             )
         await self._run.save(self._snapshot())
 
-    def _snapshot(self) -> Changes:
+    def _snapshot(self) -> Snapshot:
         with self._lock:
-            return {
-                key: change.snapshot() if isinstance(change, _List) else change
+            changes = {
+                key: change.copy() if isinstance(change, _List) else change
                 for key, change in self._changes.items()
             }
+            return Snapshot(self._stored, changes, self._typed.copy())
+
+    def _pack(self, key: str, value: object) -> _Value:
+        try:
+            packed = pack(value, _encoder)
+        except Unstorable as error:
+            raise PermanentError(f"cannot store the state's value {key!r}: {error}") from None
+
+        if packed.shape:
+            with self._lock:
+                self._typed.add(key)
+                self._classes |= packed.classes
+        return _Value(packed.data, packed.shape)
 
     def _list_of(self, key: str) -> _List:
         """The turn's change of a key, as a list. Needs the lock."""
@@ -137,10 +243,11 @@ class SessionState:
             return change
 
         changed = _List(extends_stored=key not in self._changes)
-        if change is not None and change != b"[]":
-            if not change.startswith(b"["):
+        if change is not None and change.data != b"[]":
+            if not change.data.startswith(b"["):
                 raise _not_a_list(key)
-            changed.add(key, change[1:-1])
+            count = len(json.loads(change.data))
+            changed.add(key, change.data[1:-1], shapes.items(change.shape, count))
         return changed
 
     def _count_appended(self, key: str) -> int | None:
@@ -154,13 +261,23 @@ class SessionState:
         """Makes a key's value its stored list and then `items`, whatever the turn did to it before."""
         self._check_change(key)
         # A concurrent `get` of a replaced key has fetched nothing.
-        assert self._run.settings.has_level_27 and self._stored.knows(key)
+        assert self._stored.knows(key)
 
         changed = _List(extends_stored=True)
         for item in items:
-            changed.add(key, _encode(key, item))
+            packed = self._pack(key, item)
+            changed.add(key, packed.data, [packed.shape])
         with self._lock:
+            if self._is_replaced(key) and not self._stored.lacks(companions.key_of(key)):
+                self._typed.add(key)
             self._changes[key] = changed
+
+    def _replace_last(self, key: str, item: object) -> None:
+        """Appends an item in place of the one that this turn has appended last."""
+        with self._lock:
+            if isinstance(changed := self._changes.get(key), _List):
+                changed.pop()
+        self.append(key, item)
 
     def _is_replaced(self, key: str) -> bool:
         change = self._changes.get(key)
@@ -168,6 +285,10 @@ class SessionState:
 
     def _check_change(self, key: str) -> None:
         _check_key(key)
+        if key.startswith(companions.PREFIX):
+            raise PermanentError(
+                f"keys of the state that start with {companions.PREFIX} are reserved"
+            )
         if step := self._run.calling_step():
             raise PermanentError(
                 f"the step {step.name!r} changes the state, which a replay would skip;"
@@ -180,42 +301,38 @@ class SessionState:
             raise PermanentError(f"`last` must be an integer of 0 or more, not {last!r:.80}")
 
         with self._lock:
-            is_known = self._is_replaced(key) or self._stored.knows(key, last)
-        await self._run.read(None if is_known else partial(self._stored.fetch, key, last))
+            is_known = self._is_replaced(key) or self._stored.knows_typed(key, last)
+        await self._run.read(None if is_known else partial(self._stored.fetch_typed, key, last))
 
         # Another branch may have changed the key during the read.
         with self._lock:
-            data, appended = self._encoded(key, last)
-        if data is None:
+            change = self._changes.get(key)
+            own = change.copy(last) if isinstance(change, _List) else change
+            is_replaced = self._is_replaced(key)
+            data, companion = (None, None) if is_replaced else self._stored.typed_value(key, last)
+            unpacker = Unpacker(self._classes.copy())
+        if data is None and own is None:
             return default
 
         try:
-            value = json.loads(data)
-            if (appended or last is not None) and not isinstance(value, list):
-                raise _not_a_list(key)
-            if appended:
-                value += json.loads(appended)
-            if last is not None:
-                value = tail(value, last)
-            return value if returns is None else decoder(returns)(value)
+            value = _restore(unpacker, key, data, companion, own, last)
+            if returns is not None:
+                return _converted(key, value, returns)
         except (TypeError, ValueError) as error:
             raise PermanentError(f"cannot decode the state's value {key!r}: {error}") from None
 
-    def _encoded(self, key: str, last: int | None) -> tuple[bytes | None, bytes | None]:
-        """Returns a key's value, and an array of the items that follow it. Needs the lock."""
-        if key not in self._changes:
-            return self._stored.value(key, last), None
-
-        change = self._changes[key]
-        if not isinstance(change, _List):
-            return change, None
-        stored = self._stored.value(key, last) if change.extends_stored else None
-        return (b"[]" if stored is None else stored), change.encode(last)
+        if unpacker.missing:
+            raise PermanentError(
+                f"cannot restore the state's value {key!r}: {unpacker.missing[0]},"
+                " or name its type with `returns=`"
+            )
+        return value
 
     async def _keys(self) -> list[str]:
         await self._run.read(None if self._stored.is_listed else self._stored.fetch_list)
         merged = {**self._stored.payloads, **self._changes}
-        return sorted(key for key, value in merged.items() if value is not None)
+        keys = (key for key, value in merged.items() if value is not None)
+        return sorted(key for key in keys if not key.startswith(companions.PREFIX))
 
 
 class StoredState:
@@ -237,6 +354,32 @@ class StoredState:
         if payload := self.payloads.get(key):
             return "blob" not in payload or key in self._blobs
         return self.is_listed or key in self.payloads
+
+    def lacks(self, key: str) -> bool:
+        """Whether the key is known not to exist."""
+        return not self.payloads.get(key) and (self.is_listed or key in self.payloads)
+
+    def knows_typed(self, key: str, last: int | None) -> bool:
+        """Like `knows`, for a value together with its types."""
+        companion = companions.key_of(key)
+        if self.lacks(key):
+            return True
+        return self.knows(companion, last) and self.knows(key, self._count(key, last))
+
+    def typed_value(self, key: str, last: int | None) -> tuple[bytes | None, bytes | None]:
+        """Returns a value and its companion."""
+        if self.lacks(key):
+            return None, None
+        return self.value(key, self._count(key, last)), self.value(companions.key_of(key), last)
+
+    async def fetch_typed(self, key: str, last: int | None) -> None:
+        if not self.knows(companion := companions.key_of(key), last):
+            await self.fetch(companion, last)
+        if not self.knows(key, count := self._count(key, last)):
+            await self.fetch(key, count)
+
+    def _count(self, key: str, last: int | None) -> int | None:
+        return last if self.lacks(companions.key_of(key)) else companions.with_context(last)
 
     def value(self, key: str, last: int | None) -> bytes | None:
         """With `last`, a list may lack the items before those."""
@@ -287,11 +430,43 @@ class StoredState:
             self.is_listed |= not cursor
 
 
-def _encode(key: str, value: object) -> bytes:
-    try:
-        return compact_json(value)
-    except (TypeError, ValueError, RecursionError) as error:
-        raise PermanentError(f"cannot store the state's value {key!r}: {error}") from None
+def _restore(
+    unpacker: Unpacker,
+    key: str,
+    stored: bytes | None,
+    companion: bytes | None,
+    own: _Value | _Items | None,
+    last: int | None,
+) -> Any:
+    """Joins the stored value and the turn's own change, one of which may be absent."""
+    if last is None and isinstance(own, _Value):
+        return unpacker.unpack(json.loads(own.data), own.shape)
+    if last is None and own is None:
+        return companions.restore(unpacker, json.loads(stored or b""), companion)
+
+    earlier = [] if stored is None else json.loads(stored)
+    added = [] if own is None else json.loads(own.data)
+    if not (isinstance(earlier, list) and isinstance(added, list)):
+        raise _not_a_list(key)
+
+    added_shapes = (
+        own.shapes if isinstance(own, _Items) else shapes.items(own and own.shape, len(added))
+    )
+    pairs = list(zip(added, added_shapes, strict=True))
+    if last is not None:
+        pairs = tail(pairs, last)
+        last -= len(pairs)
+
+    items = companions.restore_items(unpacker, earlier, companion, last)
+    return items + [unpacker.unpack(*pair) for pair in pairs]
+
+
+def _converted(key: str, value: Any, returns: object) -> Any:
+    convert = decoder(returns, is_stored=True)
+    converted = convert(value)
+    if place := Loss(convert, value, converted).dropped:
+        log.warning("`returns` leaves out %s of the state's value %r", place, key)
+    return converted
 
 
 def _not_a_list(key: str) -> PermanentError:

@@ -3,7 +3,6 @@
 import asyncio
 import inspect
 import itertools
-import logging
 import math
 import threading
 import time
@@ -15,28 +14,31 @@ from functools import partial
 from typing import Any, Protocol
 
 from .. import _loops
-from .._errors import PermanentError, StepFailed, TimedOutError
-from .._failure import summarize
+from .._errors import Cancelled, LockLostError, PermanentError, StepFailed, TimedOutError
+from .._failure import Failure, summarize
 from .._retry_later import RetryLater
-from .._values import to_json
+from .._values import clip
 from . import causes, dual, quiet
 from .events import Emitted, StepTry
+from .failures import note_failure
 from .gate import Gate
-from .history import RETRY, failure_note, note
-from .journal import Addition, Journal
+from .history import RETRY, note
+from .journal import RUNNING, Addition, Journal
 from .operations import Operation, State, StepPlan
 from .publisher import Publisher
-
-log = logging.getLogger("quorate")
 
 # Seconds up to which the pause doubles, as it does between a task's attempts.
 _BACKOFF_MAX = 30.0
 # A longer pause is a timer in the journal, so that it holds no slot.
 _PAUSE_IN_SLOT_MAX = 1.0
+# As much of an error as a task's record keeps.
+_ERROR_BYTES_MAX = 4096
 # Seconds after which a running step is noted in the journal.
 _NOTICE_AFTER = 1.0
 # Seconds for which a step that no branch waits for any more may still hold up the attempt.
 _ABANDONED_TIMEOUT = 10.0
+# The same after another branch's failure. It is finite because the step may wait for that branch.
+_ABANDONED_FOR_FAILURE_TIMEOUT = 600.0
 
 # The journal and the try of the step whose function is running.
 current: ContextVar[tuple[Journal, StepTry] | None] = ContextVar("quorate_step", default=None)
@@ -80,6 +82,8 @@ class _Running:
     is_aborted: bool = False
     # The latest try, unless it has failed.
     this_try: StepTry | None = None
+    # Whether the latest try has lost a lock, which leaves its effect in doubt.
+    has_lost_lock: bool = False
     is_noted: bool = False
     is_recording: bool = False
     # Whether the write of its result ends the step, so that its task need not wait for that.
@@ -118,14 +122,10 @@ class Steps:
     def start(self, operation: Operation, listener: Listener) -> None:
         assert operation.plan and operation.context is not None
         if not self._running:
-            self._journal.each_second(partial(self._tick, listener))
+            self._journal.each_tick(partial(self._tick, listener))
         operation.state = State.RUNNING
         operation.has_begun = True
-        is_interruptible = (
-            operation.plan.is_interruptible
-            and self._journal.has_level_27
-            and not listener.has_interrupted
-        )
+        is_interruptible = operation.plan.is_interruptible and not listener.has_interrupted
         step = self._running[operation] = _Running(listener, self._journal.seq, is_interruptible)
         if is_interruptible:
             self._interruptible_count += 1
@@ -154,6 +154,13 @@ class Steps:
                 lambda: context.run(dual.perform, self._execute(operation, step)),
                 lambda: step.is_aborted,
             )
+
+    def note_running(self, operation: Operation, took_ms: int, *, precedes_steps: bool) -> None:
+        if operation.mark:
+            self._journal.add(operation.mark, precedes_steps=False)
+        running = note(RUNNING + operation.name, True, took_ms=took_ms)
+        self._journal.events.keep_emitted()
+        self._journal.add(running, precedes_steps=precedes_steps)
 
     def abort_interruptible(self) -> None:
         """Ends the interruptible steps at once, and keeps the events of their current tries."""
@@ -185,7 +192,9 @@ class Steps:
         if not (for_failure or step.is_on_thread):
             _cancel(step)
         if not (for_failure and step.is_on_thread):
-            step.given_up_at = min(step.given_up_at, time.monotonic() + _ABANDONED_TIMEOUT)
+            will_repeat = for_failure and not step.listener.has_interrupted
+            timeout = _ABANDONED_FOR_FAILURE_TIMEOUT if will_repeat else _ABANDONED_TIMEOUT
+            step.given_up_at = min(step.given_up_at, time.monotonic() + timeout)
 
     def give_up_unwanted(self) -> None:
         """No attempt follows a success, so none needs the results of these steps."""
@@ -209,8 +218,7 @@ class Steps:
             if now >= step.given_up_at and not step.is_on_thread:
                 _cancel(step)
             elif now - step.started >= _NOTICE_AFTER and not (step.is_noted or step.is_recording):
-                running = note(f"$running/{operation.name}", True, took_ms=_took_ms(step))
-                self._journal.add(running, precedes_steps=False)
+                self.note_running(operation, _took_ms(step), precedes_steps=False)
                 step.is_noted = has_notes = True
 
         if has_notes:
@@ -252,7 +260,12 @@ class Steps:
                 value, this_try = await self._try_once(operation.name, plan, step)
             except RetryLater as deferral:
                 return self._stop(step, deferral)
-            except Exception as error:  # noqa: BLE001 - the handler gets it as the cause
+            except (Exception, Cancelled) as raised:  # noqa: BLE001 - the handler gets it as the cause
+                if step.is_aborted:
+                    return None
+                error = await causes.without_secrets(raised, self._journal)
+                self._gate.on_step_failed(operation.name, Failure.of(error))
+
                 cause = summarize(error)
                 with self._journal.lock:
                     if step.is_aborted:
@@ -261,11 +274,13 @@ class Steps:
                     operation.tries += 1
                     operation.failed_tries += 1
                     operation.last_error = cause
-                    if pause is None or isinstance(error, PermanentError) or self._is_draining:
+                    if step.has_lost_lock or isinstance(error, LockLostError):
+                        reason = f"the step {operation.name!r} lost its lock: {cause}"
+                        return self._stop_after_effect(operation, step, reason)
+
+                    is_final = isinstance(error, PermanentError | Cancelled)
+                    if pause is None or is_final or self._is_draining:
                         return self._fail(operation, step, error)
-                log.info(
-                    "retrying step %r of task %s: %s", operation.name, self._journal.task, cause
-                )
             else:
                 return await self._record(operation, step, value, this_try)
 
@@ -293,17 +308,18 @@ class Steps:
         finally:
             with self._journal.lock:
                 self._publisher.end_try(this_try, has_failed=has_failed)
+                step.has_lost_lock = this_try.has_lost_lock
                 if has_failed:
                     step.this_try = None
             current.reset(outer)
             self._gate.on_step(time.monotonic() - started)
 
     async def _hand_over(self, operation: Operation, step: _Running, pause: float) -> bool:
-        """Leaves the pause to the cluster. Returns false if the cluster is too old for that."""
+        """Leaves the pause to the cluster. Returns false if the journal had no space for that."""
         timer = _timer(operation, pause)
         with self._journal.lock:
             self._journal.add(timer, precedes_steps=False)
-            self._note_failure(operation)
+            note_failure(self._journal, operation)
         await self._journal.request(self._journal.flush)
 
         with self._journal.lock:
@@ -315,20 +331,16 @@ class Steps:
             step.listener.back_off(operation, timer.name)
             return True
 
-    def _note_failure(self, operation: Operation) -> None:
-        if self._journal.has_level_27:
-            failed = failure_note(operation.name, operation.failed_tries, operation.last_error)
-            self._journal.add(failed, precedes_steps=False)
-
     async def _record(
         self, operation: Operation, step: _Running, value: object, this_try: StepTry
     ) -> None:
+        assert operation.plan
         try:
-            data = to_json(value, separators=(",", ":")).encode()
-        except (TypeError, ValueError, RecursionError) as error:
+            data, types = operation.plan.codec.encode(value)
+        except Exception as error:  # noqa: BLE001 - encoding runs the program's own serializers
             # The side effect has happened, so the handler must not take this for a failed step.
             reason = f"the step {operation.name!r} failed: its result cannot be stored: {error}"
-            return self._stop(step, PermanentError(reason))
+            return self._stop_after_effect(operation, step, reason)
 
         with self._journal.lock:
             if step.is_aborted:
@@ -337,7 +349,9 @@ class Steps:
             step.given_up_at = math.inf
             if operation.mark:
                 self._journal.add(operation.mark, precedes_steps=False)
-            fields = {"took_ms": _took_ms(step)}
+            fields: dict[str, object] = {"took_ms": _took_ms(step)}
+            if types is not None:
+                fields["types"] = types
             result = Addition(
                 operation.name, "step", fields, data, step.began_after, events=this_try.events
             )
@@ -350,13 +364,13 @@ class Steps:
                 )
         await self._journal.request(self._journal.flush)
 
-    def _fail(self, operation: Operation, step: _Running, error: Exception) -> None:
+    def _fail(self, operation: Operation, step: _Running, error: BaseException) -> None:
         message = summarize(error)
         fields = {"took_ms": _took_ms(step), "error": message}
         with self._journal.lock:
             if operation.backoff:
                 # If another attempt follows, this tells it to start the retries over.
-                self._note_failure(operation)
+                note_failure(self._journal, operation)
                 self._journal.add(_timer(operation, 0))
             if operation.state is State.RUNNING:
                 fields["cause"] = causes.describe(error, self._journal.seq)
@@ -371,6 +385,17 @@ class Steps:
             operation.error = error
             operation.position = self._journal.seq, 1, next(_failures)
             step.listener.settle(operation)
+
+    def _stop_after_effect(self, operation: Operation, step: _Running, reason: str) -> None:
+        with self._journal.lock:
+            if step.is_aborted:
+                return
+
+            # Without the note, a deploy could rename the step, and a cancel would not doubt it.
+            operation.failed_tries = max(operation.failed_tries, 1)
+            operation.last_error = clip(reason, _ERROR_BYTES_MAX)
+            note_failure(self._journal, operation)
+            step.listener.stop(PermanentError._after_effect(reason, self._journal.task))
 
     def _stop(self, step: _Running, error: Exception) -> None:
         with self._journal.lock:

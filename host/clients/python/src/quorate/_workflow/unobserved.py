@@ -9,6 +9,7 @@ import dis
 import os
 import traceback
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 _DIRECTORY = os.path.dirname(__file__) + os.sep
@@ -17,12 +18,12 @@ _HANDLES_ERROR = dis.opmap.get("PUSH_EXC_INFO")
 
 
 class TaskWatch:
-    """Create one before a failure is raised in `task`."""
+    """Create one while `task` runs, and before a failure is raised in it."""
 
     def __init__(self, task: asyncio.Task[Any]) -> None:
         self._task = task
-        self._is_done = task.done
-        self._is_observed = bool(getattr(task, "_callbacks", True))
+        self._is_done = partial(type(task).done, task)
+        self._is_observed = is_attended(task)
 
         # `asyncio.wait` and polling see that a task has ended without retrieving its exception.
         if not self._is_observed:
@@ -36,12 +37,22 @@ class TaskWatch:
 
         return observe
 
+    @property
+    def is_forgotten(self) -> bool:
+        """Whether the handler has neither waited for the task, nor polled or cancelled it."""
+        return not (self._is_observed or self._task.cancelling())
+
     def hides(self, error: BaseException) -> bool:
         """Whether `error` has ended the task, and none of the handler's code has seen that."""
         is_unretrieved = getattr(self._task, "_log_traceback", False)
         if self._is_observed or not (self._is_done() and is_unretrieved):
             return False
         return getattr(self._task, "_exception", None) is error and not _ran_handler_code(error)
+
+
+def is_attended(task: asyncio.Task[Any]) -> bool:
+    """Whether anything waits for the task, as `gather` or a task group does."""
+    return bool(getattr(task, "_callbacks", True))
 
 
 def _ran_handler_code(error: BaseException) -> bool:

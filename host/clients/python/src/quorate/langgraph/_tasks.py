@@ -43,7 +43,7 @@ async def run_graph(
     otherwise as text. `TimedOutError` is raised if a signal takes longer than `timeout`.
     An interrupt whose `response_schema` rejects the value is asked again, under the next number.
 
-    A graceful cancel lets the running nodes finish, and then raises `Cancelled`.
+    A cancel lets the running nodes finish, and then raises `Cancelled`.
 
     The thread is `NAME-TASK`, unless `config` has a `thread_id`.
     """

@@ -8,8 +8,8 @@ if not find_spec("pydantic_ai"):
         name="pydantic_ai",
     )
 
+from .._ai.options import StepOptions
 from ._durability import QuorateDurability
 from ._run import run_agent
-from ._steps import StepOptions
 
 __all__ = ["QuorateDurability", "StepOptions", "run_agent"]

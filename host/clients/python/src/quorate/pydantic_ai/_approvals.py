@@ -5,7 +5,6 @@ approval would renumber the others, so each call first looks for a number that t
 """
 
 import itertools
-import json
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
@@ -14,11 +13,10 @@ from weakref import WeakKeyDictionary
 
 from pydantic_ai import ApprovalRequired, ToolCallPart
 
+from .._ai.approvals import PREFIX, signal_of
+from .._ai.scope import MODEL, TOOL, Scope
 from .._workflow import guard
 from .._workflow.journal import is_early_signal
-from ._scope import MODEL, TOOL, Scope, digest
-
-_PREFIX = "approve-"
 
 _by_attempt: WeakKeyDictionary[object, "Approvals"] = WeakKeyDictionary()
 
@@ -132,15 +130,12 @@ class Approvals:
 
 
 def _signal(scope: Scope, call: ToolCallPart, number: int) -> str:
-    # An answer must fit no other turn, nor other arguments after a retry from an earlier step.
-    name = scope.name_of("approval", number)
-    subject = [scope.job.id, name, call.tool_name, call.args_as_dict()]
-    return _PREFIX + digest(json.dumps(subject, sort_keys=True))
+    return signal_of(scope, scope.name_of("approval", number), call.tool_name, call.args_as_dict())
 
 
 def _is_approval(entry: dict[str, Any]) -> bool:
     is_wait = entry["kind"] == "signal" and not is_early_signal(entry)
-    return is_wait and entry["name"].startswith(_PREFIX)
+    return is_wait and entry["name"].startswith(PREFIX)
 
 
 def _end_of_round(scope: Scope) -> float:

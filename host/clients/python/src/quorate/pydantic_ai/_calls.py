@@ -13,10 +13,9 @@ from pydantic_ai import (
 )
 from pydantic_ai.exceptions import ToolFailedError, ToolRetryError
 
+from .._ai import NOT_RUN, UNKNOWN
 from .._values import clip
 
-NOT_RUN = "The turn ended before this tool was run."
-UNKNOWN = "The outcome is unknown: the turn ended during this call, which may have had its effect."
 _NESTED = "Before that, it had made these calls:"
 # The caller never asked for a sub-agent's results, so they must not fill its context.
 _NESTED_BYTES_MAX = 1000

@@ -24,12 +24,15 @@ from pydantic_ai.durable_exec import (
 )
 from pydantic_ai.models import Model, ModelRequestContext
 
+from .._ai import scope as _scope
+from .._ai.events import Emitter
+from .._ai.options import StepOptions
 from .._durations import Duration, milliseconds
 from .._errors import Cancelled, PermanentError
 from .._workflow import steps
 from .._workflow.journal import AttemptEnded
-from . import _approvals, _events, _history, _scope, _usage, _waits
-from ._steps import StepBackend, StepOptions, checked
+from . import _approvals, _events, _history, _usage, _waits
+from ._steps import StepBackend, checked
 
 
 class QuorateDurability(BaseDurabilityCapability[Any]):
@@ -175,9 +178,9 @@ def _call_scope(prefix: str, call: ToolCallPart) -> AbstractContextManager[objec
     return scope.enter_call(prefix + _label(call), call.tool_call_id)
 
 
-def _emitter(scope: _scope.Scope, ctx: RunContext[Any]) -> _events.Emitter:
+def _emitter(scope: _scope.Scope, ctx: RunContext[Any]) -> Emitter:
     name = ctx.agent.name if ctx.agent else None
-    return _events.Emitter(scope, name or "", ctx.run_id)
+    return Emitter(scope, name or "", ctx.run_id)
 
 
 def _emit_and(handler: EventStreamHandler[Any] | None) -> EventStreamHandler[Any]:

@@ -24,10 +24,11 @@ from pydantic_ai import (
 )
 from pydantic_ai.exceptions import RunCancelled, ToolFailedError, ToolRetryError
 
+from .._ai.events import text_of
+from .._ai.scope import Scope
 from .._errors import PermanentError
-from . import _events
+from .._values import to_json
 from ._calls import Call, answer_all
-from ._scope import Scope
 
 Prompt = str | Sequence[UserContent]
 
@@ -47,7 +48,7 @@ class History:
         self.earlier = earlier
         self._key = key
         self._stored_count = stored_count
-        # An older release may have stored another JSON form, and a run may change messages in place.
+        # The stored messages may have another JSON form, and a run may change messages in place.
         self._stored_json = ModelMessagesTypeAdapter.dump_json(earlier[: stored_count or 0])
         # The run's messages so far, and the calls of its latest response that have begun.
         self._messages = earlier
@@ -59,12 +60,12 @@ class History:
         state = scope.job.state
         value = await state.get(key, [])
         try:
-            earlier = ModelMessagesTypeAdapter.validate_json(json.dumps(value))
-        except ValueError as error:
+            earlier = ModelMessagesTypeAdapter.validate_json(to_json(value))
+        except (TypeError, ValueError) as error:
             raise PermanentError(f"the state {key!r} is not a list of messages: {error}") from None
 
         appended = state._count_appended(key)
-        if appended is None or not scope.run.settings.has_level_27:
+        if appended is None:
             return History(scope, key, earlier, None)
         return History(scope, key, earlier, len(earlier) - appended)
 
@@ -113,21 +114,15 @@ class History:
         self._calls[call.part.tool_call_id] = call
 
     async def save_progress(self) -> None:
-        settings = self.scope.run.settings
-        if settings.pauses and settings.has_level_27:
-            await self._save(answer_all(self._messages, self._calls))
+        await self._save(answer_all(self._messages, self._calls))
 
     async def save_interrupted(
         self,
-        error: Exception,
+        error: BaseException,
         prompt: Prompt | None,
         system_prompt: Callable[[Prompt], Awaitable[Sequence[SystemPromptPart]]],
     ) -> None:
-        """Saves the turn up to the graceful cancel, which has ended the run with `error`."""
-        run = self.scope.run
-        if not (run.settings.has_level_27 and (run.settings.pauses or run.is_stopping)):
-            return
-
+        """Saves the turn up to the cancel, which has ended the run with `error`."""
         cancelled = RunCancelled.from_cancellation(error)
         # A task group may have wrapped a sub-agent's error, which has that agent's messages.
         if cancelled and not isinstance(error, BaseExceptionGroup):
@@ -147,7 +142,7 @@ class History:
                     system = await system_prompt(prompt)
             messages.append(ModelRequest(parts=[*system, UserPromptPart(prompt)]))
 
-        text = "".join(_events.text_of(cancel.events) for cancel in self.scope.interruptions)
+        text = "".join(text_of(cancel.events) for cancel in self.scope.interruptions)
         if text.strip():
             messages.append(ModelResponse(parts=[TextPart(text)], state="interrupted"))
         await self._save(messages)

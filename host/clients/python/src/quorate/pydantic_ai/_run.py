@@ -8,18 +8,16 @@ from pydantic_ai import AgentRunResult, ModelHTTPError, SystemPromptPart, UserCo
 from pydantic_ai.agent import AbstractAgent
 from pydantic_ai.durable_exec import is_non_retryable, replay_scope
 
-from .._errors import PermanentError
+from .._ai import REFUSALS
+from .._ai.scope import Scope
+from .._errors import Cancelled, PermanentError
 from .._failure import summarize
 from .._job import Job
 from .._workflow import steps
-from . import _scope
 from ._durability import QuorateDurability
 from ._history import History, Prompt
 
 Output = TypeVar("Output")
-
-# The statuses with which providers refuse the content or the size of a request.
-_REFUSALS = (400, 413, 422)
 
 
 async def run_agent(
@@ -32,8 +30,8 @@ async def run_agent(
 ) -> AgentRunResult[Output]:
     """Calls `agent.run(prompt, **options)`, with each model request and tool call as a step.
 
-    `history` is the key of the session's state that holds the conversation. A Stop saves the turn
-    so far there, and raises `Cancelled`. With `on_failure="pause"`, each tool call is saved too.
+    `history` is the key of the session's state that holds the conversation. Each tool call is saved
+    there. A Stop or a cancel saves the turn so far, and raises `Cancelled`.
 
     An error that no retry can fix, such as `UsageLimitExceeded`, is raised as the cause of a
     `PermanentError`.
@@ -46,7 +44,7 @@ async def run_agent(
         raise PermanentError("pass either `history` or `message_history`")
 
     # The run gets its name before any wait, which could reorder concurrent runs.
-    outer = _scope.Scope.of(job)
+    outer = Scope.of(job)
     with outer.enter_run(durability.name, agent=durability.name) as scope, replay_scope():
         if history is None:
             # A replay has to know its recorded approvals before the first tool call.
@@ -57,7 +55,7 @@ async def run_agent(
         try:
             with stored.tracking():
                 result = await _continue(agent, prompt, options, stored)
-        except Exception as error:
+        except (Exception, Cancelled, BaseExceptionGroup) as error:
             if job.cancelling:
                 system_prompt = partial(_system_prompt, agent, options)
                 await stored.save_interrupted(error, prompt, system_prompt)
@@ -77,8 +75,8 @@ async def _continue(
     try:
         return await _run(agent, prompt, options | {"message_history": history.earlier})
     except ModelHTTPError as error:
-        may_drop = prompt is not None and history.scope.run.settings.pauses
-        if not (may_drop and error.status_code in _REFUSALS and history.drop_stopped_prompts()):
+        may_drop = prompt is not None and error.status_code in REFUSALS
+        if not (may_drop and history.drop_stopped_prompts()):
             raise
     return await _run(agent, prompt, options | {"message_history": history.earlier})
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, TypedDict, cast
+from typing import Any, cast
 
 from pydantic_ai.durable_exec import (
     DurableOperationId,
@@ -18,20 +18,12 @@ from pydantic_ai.durable_exec import (
 )
 from pydantic_ai.exceptions import UserError
 
-from .._durations import Duration
+from .._ai import scope as _scope
+from .._ai.options import StepOptions
 from .._errors import Cancelled, PermanentError, StepFailed
 from .._failure import summarize
 from .._workflow import causes
-from . import _history, _scope, _usage
-
-
-class StepOptions(TypedDict, total=False):
-    """The options of `job.step`."""
-
-    retries: int
-    backoff: Duration
-    timeout: Duration | None
-    interruptible: bool
+from . import _history, _usage
 
 
 def checked(options: Any) -> StepOptions:
@@ -106,9 +98,9 @@ async def run_step(label: str, body: Callable[[], Awaitable[object]], options: S
     scope = _scope.required()
     has_run = False
 
-    if scope.run.is_stopping and scope.job.cancelling and not scope.is_compensation:
-        # A hook that handles every error of a tool has swallowed the first `Cancelled`.
-        raise Cancelled("the turn was stopped")
+    if scope.job.cancelling and not scope.is_compensation:
+        # A tool has swallowed the first `Cancelled`, as `gather` with `return_exceptions` does.
+        raise Cancelled("the agent was cancelled")
 
     async def function() -> Any:
         nonlocal has_run

@@ -7,34 +7,19 @@ from typing import Any
 from pydantic_ai import ToolApproved, ToolCallPart, ToolDenied
 from pydantic_ai.durable_exec import ExternalEventError, ExternalEventWaiter, durable_unit_scope
 
+from .._ai import approvals
+from .._ai import scope as _scope
+from .._ai.events import Emitter
 from .._durations import Duration
-from .._values import Payload
-from . import _events, _scope
+from . import _events
 from ._steps import run_step
 
 
 async def approval(
-    emitter: _events.Emitter, call: ToolCallPart, signal: str, timeout: Duration | None
+    emitter: Emitter, call: ToolCallPart, signal: str, timeout: Duration | None
 ) -> ToolApproved | ToolDenied:
-    emitter.emit("approval", signal=signal, **_events.describe(call))
-    verdict = _verdict(await _scope.required().job.signal(signal, timeout))
-    emitter.emit("decision", signal=signal, approved=isinstance(verdict, ToolApproved))
-    return verdict
-
-
-def _verdict(answer: Payload | None) -> ToolApproved | ToolDenied:
-    if answer is None:
-        return ToolDenied("The tool call was not approved in time.")
-    try:
-        value = answer.json()
-    except ValueError:
-        value = answer.data.decode(errors="replace")
-
-    if value is True:
-        return ToolApproved()
-    if value and isinstance(value, str):
-        return ToolDenied(f"The tool call was denied: {value}")
-    return ToolDenied()
+    denial = await approvals.ask(emitter, signal, _events.describe(call), timeout)
+    return ToolApproved() if denial is None else ToolDenied(denial)
 
 
 class SignalWaiter(ExternalEventWaiter):

@@ -96,7 +96,7 @@ def current() -> Scope | None:
 
 def required() -> Scope:
     scope = current()
-    assert scope, "Pydantic AI starts durable operations only in a durable context"
+    assert scope, "only the run of an agent in a job makes steps"
     return scope
 
 
