@@ -4,7 +4,6 @@ import { inspect, types } from "node:util";
 
 import { parseDuration } from "./durations.js";
 import { QuorateError } from "./errors.js";
-import { warnOnce } from "./warnings.js";
 
 const MILLISECONDS = "a number of milliseconds";
 
@@ -16,44 +15,23 @@ export function invalid(name: string, expected: string, value: unknown): Quorate
   return new QuorateError(`\`${name}\` must be ${expected}, not ${show(value)}`, "invalid");
 }
 
-/** Leaves out a duration that released programs may pass, and that therefore cannot be an error. */
-export function ignored(name: string, value: unknown): undefined {
-  warnOnce(`\`${name}\` should be ${MILLISECONDS}, not ${show(value)}; ignoring it`);
-  return undefined;
-}
-
-/** Converts a duration that is written as a string, as in an environment variable. */
-function numeric(name: string, value: unknown): unknown {
-  if (typeof value !== "string") return value;
-
-  const isNumeric = value.trim() && !Number.isNaN(Number(value));
-  if (!isNumeric) return parseDuration(value) ?? value;
-
-  warnOnce(`\`${name}\` should be ${MILLISECONDS}, not a string; converting it`);
-  return Number(value);
+/** Converts a duration that is spelled as on the command line, such as `"1h30m"`. */
+function numeric(value: unknown): unknown {
+  return typeof value === "string" ? (parseDuration(value) ?? value) : value;
 }
 
 /** A limit on a wait. It may be infinite, and a negative one has passed already. */
 export function timeLimit(name: string, value: unknown): number | undefined {
   if (value === undefined || value === null) return undefined;
-  const ms = numeric(name, value);
+  const ms = numeric(value);
   if (typeof ms === "number" && !Number.isNaN(ms)) return Math.max(ms, 0);
   throw invalid(name, MILLISECONDS, value);
-}
-
-/** Like `timeLimit`, for the options for which released programs may pass any value. */
-export function looseTimeLimit(name: string, value: unknown): number | undefined {
-  try {
-    return timeLimit(name, value);
-  } catch {
-    return ignored(name, value);
-  }
 }
 
 /** A duration for the API, which takes whole milliseconds. */
 export function duration(name: string, value: unknown): number | undefined {
   if (value === undefined || value === null) return undefined;
-  const ms = numeric(name, value);
+  const ms = numeric(value);
   if (typeof ms === "number" && ms >= 0 && ms < Infinity) return Math.ceil(ms);
   throw invalid(name, "a finite number of milliseconds that is not negative", value);
 }

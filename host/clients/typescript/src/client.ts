@@ -1,11 +1,10 @@
 import { webcrypto } from "node:crypto";
 
-import { looseTimeLimit, timeLimit } from "./checks.js";
+import { timeLimit } from "./checks.js";
 import { resolve } from "./config.js";
 import { UnavailableError } from "./errors.js";
 import { readEvents, type TaskEvent } from "./events/reader.js";
 import * as gossip from "./gossip.js";
-import { holding } from "./held.js";
 import { KeyWriter } from "./key-writer.js";
 import * as keys from "./keys.js";
 import { Lease, Lock } from "./lease.js";
@@ -29,7 +28,6 @@ import { encode, fromInline, INLINE_BYTES_MAX, Payload, toInline } from "./value
 import type { Broadcast, Change, Entry, Inline, Listing, Stored, Task } from "./values.js";
 import type { GossipEntry, GossipWritten, OutputChunk, Progress } from "./values.js";
 import { taskFailed, Waiter } from "./waiting.js";
-import { warnOnce } from "./warnings.js";
 import * as workflows from "./workflow-requests.js";
 
 // The time for which one node may transfer a blob.
@@ -42,8 +40,7 @@ const QUEUE: Shape = { name: "string", depth: "number" };
 
 /**
  * A connection to a cluster that fails over between its nodes. An input or value is bytes, text,
- * or a JSON value. A value that JSON changes, such as a `Map` or `NaN`, gets a process warning in
- * `submit`, calls, `broadcast`, `put`, `txn` and `request`, and is an error in the other methods.
+ * or a JSON value. A value that JSON would lose, such as a `Map` or `NaN`, is an error.
  */
 export class Client {
   /** @internal */
@@ -75,7 +72,7 @@ export class Client {
     query?: Record<string, string | number | boolean | readonly string[] | undefined>,
   ): Promise<T> {
     const once = method !== "GET" && !hasOwnKey(path, body);
-    const request = { method, path, query, once, onLoss: warnOnce };
+    const request = { method, path, query, once };
     return this.http.json<T>(request, body);
   }
 
@@ -97,7 +94,7 @@ export class Client {
     input?: unknown,
     settings: options.SubmitOptions & { signal?: AbortSignal } = {},
   ): Promise<string> {
-    const { data, contentType } = encode(input, warnOnce);
+    const { data, contentType } = encode(input);
     const fields = submissionFields(capability, contentType, settings);
     const task = { input: await this.store(data, { signal: settings.signal }), ...fields };
     return this.#submitter.submit(task, { signal: settings.signal });
@@ -116,7 +113,7 @@ export class Client {
     const { timeoutMs: limit, signal, ...others } = settings;
     checkSubmitOptions("run", others);
     const timeoutMs = timeLimit("timeoutMs", limit) ?? Infinity;
-    const { data, contentType } = encode(input, warnOnce);
+    const { data, contentType } = encode(input);
     const fields = submissionFields(capability, contentType, others);
 
     const started = performance.now();
@@ -162,11 +159,11 @@ export class Client {
   }
 
   /**
-   * Waits until a task has ended in any way. The task goes on after a timeout.
+   * Waits until a task has ended in any way. The task goes on after a timeout, whose error names its
+   * failing step or its pause. A failure during the wait is reported once, as a process warning.
    *
    * The returned task has no `run`. A client's concurrent waits share at most 14 requests, each for
-   * up to 10,000 tasks. At a node of an earlier release, the client watches 32 tasks and polls for
-   * the others.
+   * up to 10,000 tasks.
    */
   wait(id: string, settings: options.WaitOptions = {}): Promise<Task> {
     return this.#waiter.wait(id, settings);
@@ -174,7 +171,7 @@ export class Client {
 
   /** Waits for a task's result. Throws `TaskFailedError` if the task ends without one. */
   async result(id: string, settings: options.WaitOptions = {}): Promise<Payload> {
-    const timeoutMs = looseTimeLimit("timeoutMs", settings.timeoutMs) ?? Infinity;
+    const timeoutMs = timeLimit("timeoutMs", settings.timeoutMs) ?? Infinity;
     const deadline = performance.now() + timeoutMs;
     return this.#resultOf(await this.wait(id, settings), deadline, settings.signal);
   }
@@ -190,12 +187,13 @@ export class Client {
   /**
    * Iterates over a task's output while it runs, and resumes across failovers. A task that streams
    * nothing, or has completed already, gives its whole result. Ends when the task completes, and
-   * throws `TaskFailedError` if it ends in another way.
+   * throws `TaskFailedError` if it ends in another way. If a further attempt starts the output over,
+   * it throws `OutputRestartedError`, unless `restarts` is set.
    *
    * The leader keeps only the last 1 MiB of a running task's output. A reader that starts or falls
    * further behind gets nothing more until the task completes or starts over.
    */
-  follow(id: string, settings: options.WaitOptions = {}): AsyncGenerator<OutputChunk, void> {
+  follow(id: string, settings: options.FollowOptions = {}): AsyncGenerator<OutputChunk, void> {
     return this.#waiter.follow(id, settings);
   }
 
@@ -215,9 +213,9 @@ export class Client {
     return progress ? { done: progress.done_ppm / 1_000_000, note: progress.note } : undefined;
   }
 
-  /** Cancels a task and its attached children. */
+  /** Cancels a task and its attached children. Those that have begun a workflow get to compensate. */
   async cancel(id: string, settings: options.CancelOptions = {}): Promise<void> {
-    await this.#command("POST", `/v1/tasks/${segment(id)}/cancel`, search.graceOf(settings));
+    await search.cancel(this.http, id, settings);
   }
 
   /** Cancels the unfinished tasks that match all filters, or `all`, and returns their number. */
@@ -268,7 +266,10 @@ export class Client {
     return search.retryAll(this.http, filters);
   }
 
-  /** Deletes a task that has ended, and frees its idempotency key. */
+  /**
+   * Deletes a task and all its descendants, and frees their idempotency keys. Throws
+   * `ConflictError` if any of them is unfinished.
+   */
   async remove(id: string, settings: options.RemoveOptions): Promise<void>;
   // Without this form, `ids.map(client.remove, client)` would not compile.
   async remove(id: string): Promise<void>;
@@ -312,7 +313,7 @@ export class Client {
     await this.#command("POST", `/v1/queues/${segment(name)}/resume`, this.http.scope());
   }
 
-  /** Creates a quota, or replaces its whole definition. Requires feature level 21. */
+  /** Creates a quota, or replaces its whole definition. */
   setQuota(name: string, settings: options.QuotaOptions): Promise<void> {
     return quotas.set(this.http, name, settings);
   }
@@ -394,7 +395,7 @@ export class Client {
     input?: unknown,
     settings: options.CallOptions = {},
   ): ReplyStream {
-    const request = this.#routedCall(capability, input, settings, true);
+    const request = this.#routedCall(capability, input, settings);
     return new ReplyStream(readReply(this.http, request));
   }
 
@@ -402,11 +403,10 @@ export class Client {
     capability: string | readonly string[],
     input: unknown,
     settings: options.CallOptions,
-    stream?: true,
   ): Request {
     const [first = "", ...more] = [capability].flat();
     const { idempotent = false } = settings;
-    const query = { capability: more, idempotent, ...callQuery(settings), stream };
+    const query = { capability: more, idempotent, ...callQuery(settings) };
     const request = this.#call(`/v1/call/${segment(first)}`, input, query, settings);
     return { ...request, repeatable: idempotent };
   }
@@ -473,18 +473,20 @@ export class Client {
 
   #call(path: string, input: unknown, query: Query, settings: options.WaitOptions): Request {
     const timeoutMs = timeLimit("timeoutMs", settings.timeoutMs) ?? 10_000;
-    const body = encode(input, warnOnce);
+    const body = encode(input);
     const request = { method: "POST", path, query: this.http.scope(query), ...body };
     return { ...request, timeoutMs, signal: settings.signal, call: true, repeatable: false };
   }
 
-  /** Stores a blob, and returns its SHA-256. */
+  /** Stores a blob in the client's namespace, and returns its SHA-256. */
   putBlob(data: Uint8Array): Promise<string> {
-    return this.#putBlob(data);
+    // A token may lack `default`. Without a name, the upload is in the token's own namespaces.
+    const query = this.http.scope();
+    return this.#putBlob(data, query.namespace === "default" ? {} : { query });
   }
 
   async #putBlob(data: Uint8Array, more?: Partial<Request>): Promise<string> {
-    const body = encode(data, warnOnce);
+    const body = encode(data);
     const stallMs = BLOB_STALL_MS + (1_000 * body.data.byteLength) / 2 ** 20;
     const limits = { waitMs: BLOB_WAIT_MS, stallMs };
     const request = { method: "PUT", path: "/v1/blobs", ...body, ...limits, ...more };
@@ -565,8 +567,8 @@ export class Client {
   }
 
   /**
-   * Writes a gossip key, in place of the values that were read with `clock`. With `lww`, the last
-   * writer wins. With neither, the value becomes a sibling of the others.
+   * Writes a gossip key, in place of the node's values, or only of those read with `clock`.
+   * Concurrent writes at other nodes become siblings. With `lww`, the last writer wins instead.
    */
   gossipPut(
     key: string,
@@ -604,27 +606,25 @@ export class Client {
 
   /**
    * Waits for a lock, and holds it until it is released. Waiters get the lock in order of arrival,
-   * however long they wait, and also across a failover.
+   * however long they wait, and also across a failover. `release` throws `LockLostError` if the lock
+   * was lost meanwhile.
+   *
+   * In a workflow, take and release a lock inside one step. A step, child or wait while the handler
+   * holds one pauses the run.
    */
-  lock(name: string, settings: options.LockOptions = {}): Promise<Lock> {
-    return Lock.acquire(this.http, name, settings);
+  async lock(name: string, settings: options.LockOptions = {}): Promise<Lock> {
+    const lock = await Lock.acquire(this.http, name, settings);
+    return lock.holdWithoutBlock();
   }
 
-  /** Holds a lock while `body` runs, or until a workflow's wait in it suspends the task. */
+  /** Like `lock`, but releases the lock when `body` ends. */
   async withLock<T>(
     name: string,
     body: (lock: Lock) => T | Promise<T>,
     settings: options.LockOptions = {},
   ): Promise<T> {
-    const lock = await this.lock(name, settings);
-    try {
-      return await holding(
-        () => lock.release(),
-        () => body(lock),
-      );
-    } finally {
-      await lock.release();
-    }
+    const lock = await Lock.acquire(this.http, name, settings);
+    return lock.holdDuring(() => body(lock));
   }
 }
 

@@ -81,10 +81,18 @@ function fromContext(context: Context, pick: (saved: Context) => string | undefi
   });
 }
 
+// Matches a host as `URL` spells it.
+const LOOPBACK = /^(localhost|127(\.\d+){3}|\[::1\]|\[::ffff:7f\w\w:\w+\])$/;
+
+function withScheme(address: string, ca: string | undefined): string {
+  const plain = `http://${address}`;
+  return !ca && LOOPBACK.test(new URL(plain).hostname) ? plain : `https://${address}`;
+}
+
+/** A URL without a scheme is HTTPS, except on loopback without a CA. */
 export function normalize(given: string, ca: string | undefined): string {
-  const text = given.includes("://") ? given : `${ca ? "https" : "http"}://${given.trim()}`;
   try {
-    const url = new URL(text);
+    const url = new URL(given.includes("://") ? given : withScheme(given.trim(), ca));
     if (/^https?:$/.test(url.protocol)) return url.origin + url.pathname.replace(/\/+$/, "");
   } catch {
     // Reported below.

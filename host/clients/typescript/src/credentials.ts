@@ -52,7 +52,7 @@ export class Credential {
 
   /** Makes the error transient if another value has arrived, or may arrive soon. */
   onRefused(used: string | undefined, error: QuorateError): void {
-    this.#reread();
+    const unreadable = this.#reread();
     if (this.#value !== used) {
       error.awaitsCredentials = true;
       return;
@@ -60,7 +60,8 @@ export class Credential {
     if (!this.file) return;
 
     const { message } = error;
-    error.message = `${message} (using ${this.file})`;
+    const source = unreadable ? `cannot read ${this.file}: ${unreadable}` : `using ${this.file}`;
+    error.message = `${message} (${source})`;
     // Node.js prints an uncaught error's stack, which has its own copy of the message.
     if (!error.stack?.includes(error.message)) {
       error.stack = error.stack?.replace(message, () => error.message);
@@ -74,12 +75,15 @@ export class Credential {
     error.awaitsCredentials = performance.now() - this.#refusedSince < GRACE_MS;
   }
 
-  #reread(): void {
+  /** Keeps the value if its source is unreadable, and returns the cause. */
+  #reread(): string | undefined {
     this.#readAt = performance.now();
     try {
       this.#value = this.read?.() ?? this.#value;
-    } catch {
+      return undefined;
+    } catch (error) {
       // A file that is being replaced may be missing, empty or incomplete.
+      return describe(error);
     }
   }
 }
@@ -101,9 +105,10 @@ export function parseCa(pem: string): string {
   throw new Error("the CA certificate is not valid PEM; pass the `ca.pem` from a node's directory");
 }
 
-/** Decodes UTF-8, or UTF-16 with a byte order mark, which Windows PowerShell writes. */
 function decode(data: Buffer): string {
-  if (data[0] === 0xfe && data[1] === 0xff) data.swap16();
-  const isUtf16 = data[0] === 0xff && data[1] === 0xfe;
-  return new TextDecoder(isUtf16 ? "utf-16le" : "utf-8").decode(data);
+  try {
+    return new TextDecoder("utf-8", { fatal: true }).decode(data);
+  } catch {
+    throw new Error("the file is not UTF-8; save it in that encoding");
+  }
 }

@@ -46,6 +46,20 @@ export class ConflictError extends QuorateError {
   }
 }
 
+/** A lock was lost before its release, so another client may have held it at the same time. */
+export class LockLostError extends ConflictError {
+  static {
+    identify(this, "LockLostError");
+  }
+}
+
+/** A task's output has started over, so the chunks that `follow` has given are void. */
+export class OutputRestartedError extends ConflictError {
+  static {
+    identify(this, "OutputRestartedError");
+  }
+}
+
 /** No node could serve the request. A write may or may not have been applied. */
 export class UnavailableError extends QuorateError {
   static {

@@ -10,22 +10,12 @@
  *
  * ## Values of the wrong type
  *
- * An input or value is bytes, text or a JSON value. A `BigInt` or a circular reference is always an
- * error. The following values are an error too, as in a step's result, except in `submit`, calls,
- * `broadcast`, `put`, `txn`, `request` and a handler's return value. There, they are converted:
+ * An input or value is bytes, text or a JSON value, in which a `Date` becomes a string. Whatever JSON
+ * would lose is an error that names its path: a `Map`, `Set`, `Error`, `Promise`, `BigInt` or `NaN`,
+ * a typed array inside an object, or a circular reference. The results of steps and a session's
+ * state keep most of these.
  *
- * - A typed array inside an object becomes an object with a key for each index: `{"0": 1, "1": 2}`.
- * - A `Map`, `Set`, `Error`, `Promise` or `NaN` becomes the output of `JSON.stringify`, which is
- *   `{}` or `null`. A warning names its path.
- *
- * An option of the wrong type is an error that names the option. These only get a warning:
- *
- * - A duration in a string, such as `"5000"`, is that number of milliseconds.
- * - Any other `drainTimeoutMs`, or `timeoutMs` of `wait`, `result` and `follow`, is ignored.
- * - `NaN` as a task's backoff or timeout is ignored.
- *
- * Each warning appears once, as a process warning named `QuorateWarning`. A warning about a
- * handler's return value goes to the worker's `logger`.
+ * An option of the wrong type is an error that names the option.
  */
 
 export { Client } from "./client.js";
@@ -33,15 +23,15 @@ export type * from "./options.js";
 export * from "./errors.js";
 export { TaskEvent } from "./events/reader.js";
 export { Job, RetryLater, type Handler, type RunningJob } from "./job.js";
-export { fairnessKeyOf, overlapOf } from "./labels.js";
 export { Lease, Lock } from "./lease.js";
+export { overlapOf } from "./records.js";
 export type * from "./records.js";
 export { ReplyStream } from "./reply-stream.js";
 export type { Schema } from "./schema.js";
 export type * from "./session/api.js";
 export { Session } from "./session/session.js";
 export { withTraceparent } from "./trace.js";
-export { Entry, Payload } from "./values.js";
+export { Entry, fairnessKeyOf, Payload } from "./values.js";
 export type { Broadcast, Change, Listing, Reply, Task, TaskState } from "./values.js";
 export type { GossipEntry, GossipWritten, OutputChunk, Progress } from "./values.js";
 export type { RunSummary, Waiting, WorkflowSummary } from "./values.js";

@@ -1,6 +1,5 @@
 import { duration, invalid } from "./checks.js";
 import { identify } from "./copies.js";
-import { LABEL_FAIRNESS_KEY } from "./labels.js";
 import { Payload } from "./values.js";
 
 // The API's limit on the delay of a job that is retried later.
@@ -32,8 +31,7 @@ export class Job extends Payload {
 
   constructor(data: Uint8Array, facts: Omit<Job, keyof Payload>) {
     super(data);
-    const fairnessKey = facts?.labels?.[LABEL_FAIRNESS_KEY] || undefined;
-    Object.assign(this, { progress: checkProgress, fairnessKey }, facts);
+    Object.assign(this, { progress: checkProgress }, facts);
   }
 }
 

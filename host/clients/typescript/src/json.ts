@@ -4,7 +4,6 @@ import { types } from "node:util";
 
 import { QuorateError } from "./errors.js";
 import { libraryError } from "./permanence.js";
-import type { Warn } from "./warnings.js";
 
 /** A value that JSON cannot hold. */
 interface Loss {
@@ -17,38 +16,26 @@ const CIRCULAR: Loss = { what: "a circular reference", advice: "remove it" };
 /**
  * Like `JSON.stringify`, but refuses a value whose content would be lost. As usual, `toJSON` is
  * honoured, `undefined` is absent or `null`, and an object's methods are left out.
- *
- * With `onLoss`, it refuses only what `JSON.stringify` cannot encode, and reports the first loss.
  */
-export function stringify(root: unknown, onLoss?: Warn): string {
+export function stringify(root: unknown): string {
   if (typeof root === "string") return JSON.stringify(root);
 
   const places = new Map<unknown, { holder: unknown; key: string }>();
   const pathOf = (holder: unknown, key: string): string => {
     const place = places.get(holder);
     if (!place) return "$";
-    const step = Array.isArray(holder)
-      ? `[${key}]`
-      : /^[A-Za-z_]\w*$/.test(key)
-        ? `.${key}`
-        : `[${JSON.stringify(key)}]`;
-    return pathOf(place.holder, place.key) + step;
+    return pathOf(place.holder, place.key) + pathStep(Array.isArray(holder) ? Number(key) : key);
   };
   const ancestors: unknown[] = [];
-  let warning: string | undefined;
 
-  const json = JSON.stringify(root, function (this: Record<string, unknown>, key, value: unknown) {
+  return JSON.stringify(root, function (this: Record<string, unknown>, key, value: unknown) {
     while (ancestors.length > 0 && ancestors.at(-1) !== this) places.delete(ancestors.pop());
     if (typeof value === "function" && places.has(this) && !Array.isArray(this)) return undefined;
 
     const loss = places.has(value) ? CIRCULAR : lossOf(value === null ? this[key] : value);
-    if (loss && (!onLoss || loss === CIRCULAR || hasNoJson(value, !places.has(this)))) {
+    if (loss) {
       const message = `cannot encode ${loss.what} at ${pathOf(this, key)} as JSON; ${loss.advice}`;
       throw new QuorateError(message, "invalid");
-    }
-    // A typed array becomes an object with a key for each index, so its content arrives.
-    if (loss && !types.isTypedArray(value)) {
-      warning ??= `JSON drops the content of ${loss.what} at ${pathOf(this, key)}; ${loss.advice}`;
     }
 
     if (typeof value === "object" && value !== null) {
@@ -57,9 +44,6 @@ export function stringify(root: unknown, onLoss?: Warn): string {
     }
     return value;
   });
-
-  if (warning) onLoss?.(warning);
-  return json;
 }
 
 /** Like `stringify`, but fails permanently, because another attempt would pass the same value. */
@@ -74,12 +58,6 @@ export function stringifyForTask(what: string, value: unknown): string {
   return json;
 }
 
-/** Whether `JSON.stringify` throws for the value, or returns no text. */
-function hasNoJson(value: unknown, isRoot: boolean): boolean {
-  if (typeof value === "bigint" || value instanceof BigInt) return true;
-  return isRoot && (typeof value === "function" || typeof value === "symbol");
-}
-
 /** Describes a value that JSON cannot hold. */
 function lossOf(value: unknown): Loss | undefined {
   const loss = (what: string, advice: string) => ({ what, advice });
@@ -92,7 +70,12 @@ function lossOf(value: unknown): Loss | undefined {
   if (typeof value !== "object" || value === null || Array.isArray(value)) return undefined;
 
   const type = Object.prototype.toString.call(value).slice("[object ".length, -1);
-  if (type === "Object") return undefined;
+  if (type === "Object") {
+    // Such an instance has its content in private fields, and would become `{}`.
+    const isPlain = Object.getPrototypeOf(value) === Object.prototype;
+    if (isPlain || Object.keys(value).length > 0 || !hasMethods(value)) return undefined;
+    return loss(`an instance of ${value.constructor.name}`, "convert it to plain data");
+  }
   if (types.isBoxedPrimitive(value)) return lossOf(value.valueOf());
   if (types.isDate(value)) {
     return Number.isNaN(value.getTime()) ? loss("an invalid Date", "use null") : undefined;
@@ -108,9 +91,24 @@ function lossOf(value: unknown): Loss | undefined {
   return loss(named, isIterable ? "convert it with `Array.from`" : "convert it to plain data");
 }
 
-/** Parses JSON in UTF-8, or in the encoding that its byte order mark names. */
+/** Whether the object inherits a method or an accessor from a class. */
+export function hasMethods(value: object): boolean {
+  const prototype = Object.getPrototypeOf(value) as object | null;
+  // The root of the chain is `Object.prototype`, possibly of another realm.
+  if (prototype === null || Object.getPrototypeOf(prototype) === null) return false;
+  if (Array.isArray(prototype)) return false;
+
+  const isMethod = (key: string | symbol) => key !== "constructor" && key !== Symbol.toStringTag;
+  return Reflect.ownKeys(prototype).some(isMethod) || hasMethods(prototype);
+}
+
+/** The part of a path, such as `$.items[2]`, that leads to one member. */
+export function pathStep(key: string | number): string {
+  if (typeof key === "number") return `[${key}]`;
+  return /^[A-Za-z_]\w*$/.test(key) ? `.${key}` : `[${JSON.stringify(key)}]`;
+}
+
+/** Parses JSON in UTF-8, which may start with a byte order mark. */
 export function parse(data: Uint8Array): unknown {
-  const mark = ((data[0] ?? 0) << 8) | (data[1] ?? 0);
-  const encoding = mark === 0xfffe ? "utf-16le" : mark === 0xfeff ? "utf-16be" : "utf-8";
-  return JSON.parse(new TextDecoder(encoding, { fatal: true }).decode(data));
+  return JSON.parse(new TextDecoder("utf-8", { fatal: true }).decode(data));
 }

@@ -80,7 +80,7 @@ export class KeyWriter {
     } catch (error) {
       // A clone of this process may have used the number. A false condition has another code.
       const mayBeTaken = hasKind(error, "conflict") && error.code === "conflict";
-      if (mayBeTaken || hasKind(error, "invalid")) this.#sequence = undefined;
+      if (mayBeTaken) this.#sequence = undefined;
       if (!mayBeTaken || mayBeApplied) throw error;
     }
     return this.#sendWithKey({ ...write, query });

@@ -7,7 +7,6 @@ import { unlessMissing } from "./problems.js";
 import type { Shape } from "./shape.js";
 import { type Query, segment, type Transport } from "./transport.js";
 import { type Change, encode, Entry, type KeyRecord, type Listing } from "./values.js";
-import { warnOnce } from "./warnings.js";
 
 const KEY: Shape = { key: "string", value: {}, modified: "string" };
 
@@ -23,7 +22,7 @@ export async function put(writer: KeyWriter, key: string, value: unknown, option
     method: "PUT",
     path: `/v1/kv/${segment(key)}`,
     query: { absent: ifAbsent || undefined, version, modified, lease: lease?.id },
-    ...encode(value, warnOnce),
+    ...encode(value),
     shape: { put: { revision: "string" } },
   });
   return done.put.revision;
@@ -43,7 +42,7 @@ export async function txn(
   writer: KeyWriter,
   body: object,
 ): Promise<{ held: boolean; results: unknown[] }> {
-  const json = stringify(body, warnOnce);
+  const json = stringify(body);
   // A range delete can be refused as busy, and under a number each retry would get that answer.
   const needsKey = json.includes('"delete-range":');
   const reads = json.includes('"get":');

@@ -25,9 +25,11 @@ export interface WorkerOptions extends ClientOptions {
   /** The agent's name. Each process needs its own, which the default is. */
   name?: string;
   /**
-   * Names this build of the code, such as a commit's hash, in 1 to 128 bytes. A run stays with its
-   * version while a worker has that, and another version resumes paused runs. Requires feature
-   * level 27.
+   * Names this build of the code, in 1 to 128 bytes. A run stays with its version while a worker has
+   * that, and another version resumes paused runs.
+   *
+   * The default is a hash of the handlers, of the files that create the worker and add them, and of
+   * the files that those import, apart from packages in `node_modules`.
    */
   version?: string;
   /** The default for this worker's handlers. See {@link TaskOptions.onFailure}. */
@@ -55,7 +57,7 @@ export interface WorkerOptions extends ClientOptions {
    */
   metrics?: () => Metrics | PromiseLike<Metrics>;
   /**
-   * The time that running jobs get to finish at shutdown. The default is 25 seconds. The worker
+   * The time that running jobs get to finish at shutdown. The default is ten minutes. The worker
    * stays longer while the cluster has no space for the result of a step.
    */
   drainTimeoutMs?: number;
@@ -98,21 +100,24 @@ export interface StepOptions {
   timeoutMs?: number;
   /**
    * Lets a Stop or a graceful cancel abort the step at once. The function gets an `AbortSignal` for
-   * that, and `CancelledError.events` has what it had emitted. Requires feature level 27.
+   * that, and `CancelledError.events` has what it had emitted.
    */
   interruptible?: boolean;
 }
 
 /** The options of a handler. */
 export interface TaskOptions {
-  /** Fails a workflow whose replay diverges from its journal, instead of warning of that. */
+  /**
+   * Stops a replay that diverges from its journal, before any new work. The default is true. With
+   * `false` the replay goes on after a warning, and may repeat an effect or skip a signal.
+   */
   strict?: boolean;
   /** The `retries` of the steps that set none. The default is 0. */
   stepRetries?: number;
   /**
-   * With `"pause"`, a run that fails is retried for ten minutes and then paused, unless the handler
-   * throws its own `PermanentError`. This implies `strict`, and requires feature level 27. The
-   * default is the worker's `onFailure`, or else `"fail"`.
+   * By default, a turn that fails, or a task that has begun a step, child or wait, is retried for ten
+   * minutes and then paused, unless the handler throws its own `PermanentError`. Any other task
+   * becomes a dead letter after its attempts. `"pause"` and `"fail"` choose one way for all of them.
    */
   onFailure?: OnFailure;
 }
@@ -126,7 +131,7 @@ export interface SpawnOptions extends Omit<SubmitOptions, "key"> {
   detached?: boolean;
 }
 
-/** The options of a session's handler. Here, `strict` is true by default. */
+/** The options of a session's handler. */
 export interface SessionOptions<Message = unknown> extends TaskOptions {
   /** Validates and converts each message. A mismatch fails the turn without another attempt. */
   schema?: Schema<Message>;
@@ -136,7 +141,7 @@ export interface SessionOptions<Message = unknown> extends TaskOptions {
 export interface SessionSettings {
   /** Deletes the session after this time without an unfinished turn. The default, 0, is never. */
   idleExpiryMs?: number;
-  /** The time for which events are kept: at least a second, and by default 7 days. */
+  /** The time for which events are kept: at least a second, or 0, the default, for as long as the session. */
   eventRetentionMs?: number;
 }
 
@@ -159,15 +164,18 @@ export interface EventsOptions {
 }
 
 export interface SessionEventsOptions extends EventsOptions {
-  /** Starts with this many ended turns, up to 40. `after` overrides it. Requires feature level 27. */
+  /** Starts with this many ended turns, up to 40. `after` overrides it. */
   lastTurns?: number;
 }
 
 export interface TicketOptions {
   /** The ticket's lifetime, in milliseconds or like `"15m"`: an hour by default, and a day at most. */
   ttl?: number | string;
-  /** The requests that the holder may make. The default is `["events"]`. */
-  allow?: readonly ("events" | "send" | "stop")[];
+  /**
+   * The requests that the holder may make. The default is `["events"]`. `"queued"` needs `"events"`,
+   * and shows the messages of unfinished turns from any sender.
+   */
+  allow?: readonly ("events" | "queued" | "send" | "stop")[];
   /** The names of the signals that the holder may send, up to 16. */
   signals?: readonly string[];
 }
@@ -181,18 +189,23 @@ export interface GraphTask extends Omit<SubmitOptions, "key"> {
 }
 
 export interface CancelOptions {
-  /** The time that a workflow gets to compensate. Without it, tasks end at once. */
+  /** Limits the time that a workflow gets to compensate. With 0, it ends at once. */
   graceMs?: number;
 }
 
 export interface RemoveOptions {
-  /** Also removes all descendants, and throws `ConflictError` if any is unfinished. */
+  /** `false` keeps the task's descendants. */
   tree?: boolean;
 }
 
 export interface WaitOptions {
   timeoutMs?: number;
   signal?: AbortSignal;
+}
+
+export interface FollowOptions extends WaitOptions {
+  /** Goes on when the output starts over. A chunk with the `offset` 0 then voids the earlier ones. */
+  restarts?: boolean;
 }
 
 export interface CallOptions extends WaitOptions {
@@ -209,6 +222,7 @@ export interface CallOptions extends WaitOptions {
 }
 
 export interface BroadcastOptions extends WaitOptions {
+  /** Chooses the members' handler. A member with several needs it. */
   capability?: string;
   /** Gathers the members' replies until the timeout. */
   replies?: boolean;
@@ -250,7 +264,7 @@ export interface TaskFilters {
 }
 
 export interface RetryFilters extends TaskFilters {
-  /** Selects only the runs that have paused after a failure. Requires feature level 27. */
+  /** Selects only the runs that have paused after a failure. */
   paused?: boolean;
 }
 
@@ -261,8 +275,7 @@ export interface TaskListOptions extends RetryFilters {
   roots?: boolean;
   /**
    * `true` selects the tasks that wait for a signal, child, sleep or dependency, whose state is
-   * `queued`. `false` leaves them out. A node of an earlier release refuses this option as
-   * `invalid`.
+   * `queued`. `false` leaves them out.
    */
   waiting?: boolean;
   /** Starts with the latest submission. The default order is by id. */
@@ -279,7 +292,7 @@ export interface ScheduleOptions extends Omit<
   /** An IANA name, such as `Europe/Berlin`. The default is UTC. */
   timeZone?: string;
   paused?: boolean;
-  /** The default is `allow`. Read it back with `overlapOf`. */
+  /** The default is `allow`. */
   overlap?: Overlap;
 }
 
@@ -300,7 +313,7 @@ export interface QuotaOptions {
   weight?: number;
   /** Runs a key's tasks one at a time, in the order of their submission. */
   ordered?: boolean;
-  /** Caps on the records of a whole namespace, each at least 1. Requires feature level 22. */
+  /** Caps on the records of a whole namespace, each at least 1. */
   stored?: StoredAmounts;
 }
 
@@ -321,9 +334,8 @@ export interface StoredAmounts {
   idempotency_keys?: number;
   schedules?: number;
   swarms?: number;
-  /** Requires feature level 26. */
   deployments?: number;
-  /** The bytes of the blobs that the namespace refers to. Requires feature level 26. */
+  /** The bytes of the blobs that the namespace refers to. */
   blob_bytes?: number;
 }
 
@@ -347,6 +359,6 @@ export interface GossipWatchOptions {
 }
 
 export interface LeaderCallOptions extends WaitOptions {
-  /** Chooses the leader's handler. The default is its first. */
+  /** Chooses the leader's handler. A leader with several needs it. */
   capability?: string;
 }

@@ -1,8 +1,8 @@
 /**
  * Tells this library's permanent errors from the application's.
  *
- * With `onFailure: "pause"`, the application's end a run. The library's pause it, because a deploy
- * can repair their cause. Both have the same class, which released programs catch.
+ * The application's end a run. The library's pause a workflow, because a deploy can repair their
+ * cause. Both have the same class, so that a handler catches either.
  */
 
 import { PermanentError } from "./errors.js";
@@ -30,7 +30,7 @@ export function makeFinal(error: object): void {
   origins.delete(error);
 }
 
-/** Whether this error ends even a run whose handler has `onFailure: "pause"`. */
+/** Whether this error ends even a run that pauses on failure. */
 export function endsRun(thrown: unknown): boolean {
   return thrown instanceof PermanentError && !origins.has(thrown);
 }

@@ -23,9 +23,7 @@ export async function set(http: Transport, name: string, options: QuotaOptions):
   noOtherOptions("setQuota", Object.fromEntries(misspelled));
 
   const path = `/v1/quotas/${segment(name)}`;
-  // Older nodes reject `stored`, even if it is empty.
-  const caps = Object.values(stored ?? {}).some((cap) => cap != null) ? stored : undefined;
-  const limits = { running, waiting, rate, burst, weight, ordered, stored: caps };
+  const limits = { running, waiting, rate, burst, weight, ordered, stored: stored ?? undefined };
   const body = { queue, key, ...limits, ...others };
   await http.command({ method: "PUT", path, query: http.scope(), once: true }, body);
 }

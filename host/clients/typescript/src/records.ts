@@ -14,7 +14,6 @@ export interface Explanation {
   recoveries?: { token: number; policy: string; actions: string[]; delay_ms?: number | null }[];
   /** Whether the task may have crashed a worker. */
   suspected?: boolean;
-  /** Requires feature level 27. */
   run?: RunSummary;
   trace: string;
 }
@@ -37,6 +36,8 @@ export interface JournalEntry {
   created: number;
   settled?: number;
   value?: Stored;
+  /** What a step's JSON alone would lose, in the notation of the library that recorded it. */
+  types?: string;
   error?: string;
   timed_out?: boolean;
   /** The child or the dependency. */
@@ -76,14 +77,14 @@ export interface SessionInfo {
   active: number;
   /** Absent if the session never expires. */
   idle_ms?: number;
+  /** 0 if the events last as long as the session. */
   events_ms: number;
   state_keys: number;
   state_bytes: number;
   ended_turns: number;
   /** The unfinished turns, including the current one and delayed ones. */
   open_turns: number;
-  /** An older server omits it. */
-  status?: SessionStatus;
+  status: SessionStatus;
   /** The turn at the head of the line. */
   current?: string;
   /** The events after this offset belong to turns that have not ended. */
@@ -111,8 +112,8 @@ export interface Queue {
   depth: number;
   /** The part of `depth` that may not start yet. */
   delayed: number;
-  /** The running tasks, plus those that could start soon. An older server omits it. */
-  demand?: number;
+  /** The running tasks, plus those that could start soon. */
+  demand: number;
   counts: Partial<Record<TaskState, number>>;
   oldest_age_ms: number | null;
 }
@@ -144,8 +145,7 @@ export interface Schedule {
   cron: string;
   time_zone: string;
   paused: boolean;
-  /** An older node leaves this out, so read it with `overlapOf`. */
-  overlap?: Overlap;
+  overlap: Overlap;
   /** The fields of the tasks that the schedule submits. */
   task: Record<string, unknown>;
   created: number;
@@ -154,6 +154,11 @@ export interface Schedule {
   last: number | null;
   last_task: string | null;
   last_missed: number | null;
+}
+
+/** Returns a schedule's overlap rule. */
+export function overlapOf(schedule: Schedule): Overlap {
+  return schedule.overlap;
 }
 
 /** Numbers by name. A value that is not finite is reported, and read back, as `null`. */

@@ -3,7 +3,7 @@
 import { QuorateError, TimedOutError, UnavailableError } from "./errors.js";
 import { describe } from "./problems.js";
 import type { RoundTrip } from "./round-trip.js";
-import { CALL_GRACE_MS, EVENT_STREAM, type Request, type Transport } from "./transport.js";
+import { CALL_GRACE_MS, type Request, type Transport } from "./transport.js";
 import { fromInline, type Inline } from "./values.js";
 
 /** A call's reply as it arrives. The call starts with the iteration, which can be done once. */
@@ -40,8 +40,7 @@ export async function* readReply(http: Transport, call: Request): AsyncGenerator
   const waitMs = () => Math.max(deadline - performance.now(), 0) + CALL_GRACE_MS;
   const trip = await http.open({ ...call, headers: { "quorate-reply": "events" } });
   try {
-    const isEvents = (await trip.response).headers["content-type"]?.startsWith(EVENT_STREAM);
-    yield* isEvents ? fromEvents(trip, waitMs) : fromBytes(trip, waitMs);
+    yield* fromEvents(trip, waitMs);
   } catch (cause) {
     call.signal?.throwIfAborted();
     if (cause instanceof QuorateError) throw cause;
@@ -62,12 +61,4 @@ async function* fromEvents(trip: RoundTrip, waitMs: () => number) {
     isDone ||= event?.name === "done";
   }
   if (!isDone) throw new Error("the stream ended early");
-}
-
-/** An older node sends the reply itself, and only HTTP's framing marks the end. */
-async function* fromBytes(trip: RoundTrip, waitMs: () => number) {
-  yield* trip.chunks(waitMs);
-  const { headers } = await trip.response;
-  if (headers["transfer-encoding"] || headers["content-length"]) return;
-  throw new Error("the connection closed, and a proxy has removed the end marker");
 }

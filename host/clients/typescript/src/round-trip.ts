@@ -94,7 +94,7 @@ export class RoundTrip {
   }
 
   /** Yields the body as it arrives. `waitMs` limits each wait; a slow consumer uses none of it. */
-  async *chunks(waitMs: () => number): AsyncGenerator<Buffer, void> {
+  async *#chunks(waitMs: () => number): AsyncGenerator<Buffer, void> {
     const response = await this.response;
     try {
       this.limit(waitMs());
@@ -117,7 +117,7 @@ export class RoundTrip {
   async *events(waitMs = () => STREAM_SILENCE_MS): AsyncGenerator<ServerEvent | undefined, void> {
     const decoder = new TextDecoder();
     let pending = "";
-    for await (const chunk of this.chunks(waitMs)) {
+    for await (const chunk of this.#chunks(waitMs)) {
       pending += decoder.decode(chunk, { stream: true });
       // Searching a line of many MiB again with each chunk would take quadratic time.
       if (!chunk.includes("\n")) continue;

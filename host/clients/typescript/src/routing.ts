@@ -14,7 +14,7 @@ const COST_MAX = 2 ** 32 - 1;
 // Control characters, and the lone surrogates that UTF-8 cannot encode.
 const UNPRINTABLE = /[\p{Cc}\p{Cs}]/u;
 
-/** The routing fields of a registration. An older node refuses them, even if they are null. */
+/** The routing fields of a registration. */
 export interface Profile {
   labels?: Record<string, string>;
   weight?: number;

@@ -12,10 +12,9 @@
  */
 
 import { QuorateError } from "./errors.js";
-import { Feature } from "./feature.js";
-import { copyOf, fromProblem, isTransient, type Problem } from "./problems.js";
+import { copyOf, fromProblem, type Problem } from "./problems.js";
 import type { Shape } from "./shape.js";
-import { BufferedError, STREAM_END_MS, type Transport } from "./transport.js";
+import { BufferedError, type Transport } from "./transport.js";
 import type { Task } from "./values.js";
 import { type Wait, WaitGroup, type WaitOutcome } from "./wait-group.js";
 
@@ -30,9 +29,11 @@ const GREETING_MS = 500;
 const BUFFERED_WAIT_MS = 250;
 // A request for one task ends with that task, so it only has to end before it counts as silent.
 const BUFFERED_LONE_WAIT_MS = 20_000;
+// The time after a buffered response until a long request is tried again.
+const BUFFERED_PERIOD_MS = 60_000;
 const RETRY_PAUSE_MS = 100;
-// One malformed id would fail the request of all others.
-const TASK_ID = /^t[\da-f]{16}$/;
+// The time that a response gets to end after its last event, before its connection is closed.
+const STREAM_END_MS = 50;
 
 export const TASK: Shape = { id: "string", state: "string" };
 const EVENTS: Record<string, Shape> = {
@@ -41,23 +42,18 @@ const EVENTS: Record<string, Shape> = {
 };
 
 export class SharedWaits {
-  readonly #route = new Feature();
-  // Unusable for a while after a proxy has buffered a response.
-  readonly #streaming = new Feature();
   readonly #lanes: (WaitGroup | undefined)[] = [];
   readonly #unsent = new WaitGroup();
   readonly #paused = new WaitGroup();
+  // Until then, a proxy is expected to buffer the responses.
+  #bufferedUntil = 0;
   #dispatch?: NodeJS.Immediate;
   #retry?: NodeJS.Timeout;
 
   constructor(private readonly http: Transport) {}
 
-  accepts(id: string): boolean {
-    return this.#route.isUsable && TASK_ID.test(id);
-  }
-
-  /** Returns the task once it has ended, or `undefined` if the node refuses shared waits. */
-  async wait(id: string, signal: AbortSignal): Promise<Task | undefined> {
+  /** Returns the task once it has ended. The id must be in its canonical form. */
+  async wait(id: string, signal: AbortSignal): Promise<Task> {
     signal.throwIfAborted();
     const outcome = await new Promise<WaitOutcome>((resolve) => {
       const abort = () => wait.settle({ error: signal.reason });
@@ -74,8 +70,8 @@ export class SharedWaits {
       this.#dispatchSoon();
     });
 
-    if (outcome && "error" in outcome) throw outcome.error;
-    return outcome?.task;
+    if ("error" in outcome) throw outcome.error;
+    return outcome.task;
   }
 
   /** The waits of one iteration of the event loop share a request. */
@@ -107,10 +103,12 @@ export class SharedWaits {
       else if (group.size > 0) this.#onExpired(lane, group);
     } catch (error) {
       if (error instanceof BufferedError) {
-        this.#streaming.onRefused();
+        this.#bufferedUntil = performance.now() + BUFFERED_PERIOD_MS;
         this.#unsent.take(group.waits());
-      } else if (group.size > 0) {
-        this.#onRequestFailed(group, error);
+      } else {
+        for (const wait of group.waits()) {
+          wait.settle({ error: error instanceof QuorateError ? copyOf(error) : error });
+        }
       }
     } finally {
       clearTimeout(timer);
@@ -120,7 +118,7 @@ export class SharedWaits {
   }
 
   async #request(group: WaitGroup, laneMs: number, signal: AbortSignal): Promise<void> {
-    const isBuffered = !this.#streaming.isUsable;
+    const isBuffered = performance.now() < this.#bufferedUntil;
     // A request costs its node in proportion to its tasks.
     const sharedMs = Math.max(BUFFERED_WAIT_MS, Math.floor(group.size / 2));
     const bufferedMs = group.size === 1 ? BUFFERED_LONE_WAIT_MS : sharedMs;
@@ -154,19 +152,6 @@ export class SharedWaits {
     for (const later of this.#lanes.slice(lane + 1)) {
       if (later && this.#unsent.size + later.size <= IDS_MAX) this.#unsent.take(later.waits());
     }
-  }
-
-  #onRequestFailed(group: WaitGroup, error: unknown): void {
-    // A gateway that knows only the routes of an earlier release answers with its own page.
-    const isBlocked = error instanceof QuorateError && [403, 404, 405].includes(error.status ?? 0);
-    if (isTransient(error) && !isBlocked) {
-      for (const wait of group.waits()) wait.settle({ error: copyOf(error) });
-      return;
-    }
-
-    // If the cause is not the route, each caller gets the error from its own request.
-    this.#route.onRefused();
-    for (const wait of group.waits()) wait.settle(undefined);
   }
 
   #onReadFailed(wait: Wait, error: QuorateError): void {

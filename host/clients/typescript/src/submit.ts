@@ -1,6 +1,6 @@
 /** Turns a submission's options into the API's task fields. */
 
-import { duration, ignored, instant, noOtherOptions } from "./checks.js";
+import { duration, instant, noOtherOptions } from "./checks.js";
 import type { SubmitOptions } from "./options.js";
 import { workFields } from "./routing.js";
 
@@ -34,12 +34,6 @@ export function checkSubmitOptions(method: string, settings: SubmitOptions): voi
   noOtherOptions(method, Object.fromEntries(others));
 }
 
-/** JSON has `null` for `NaN` and the infinities, and the API reads that as its default. */
-function optionalDuration(name: string, value: unknown): number | undefined {
-  const isNull = typeof value === "number" && !Number.isFinite(value);
-  return isNull ? ignored(name, value) : duration(name, value);
-}
-
 /** The fields of a task, except for its input and its idempotency key. */
 export function taskFields(
   capability: string | readonly string[],
@@ -48,15 +42,14 @@ export function taskFields(
   const { fields } = settings;
   // An infinite limit is none, which leaves the API's default.
   const limit = (name: keyof SubmitOptions) =>
-    settings[name] === Infinity ? undefined : optionalDuration(name, settings[name]);
-  const backoffMs = optionalDuration("backoffMs", settings.backoffMs);
+    settings[name] === Infinity ? undefined : duration(name, settings[name]);
+  const backoffMs = duration("backoffMs", settings.backoffMs);
   const isLong = backoffMs !== undefined && backoffMs > BACKOFF_MAX_DEFAULT_MS;
   return {
     capabilities: [capability].flat(),
     queue: settings.queue,
     priority: settings.priority,
-    // Older nodes reject this field even if it is null.
-    fairness_key: settings.fairnessKey ?? undefined,
+    fairness_key: settings.fairnessKey,
     ...workFields(settings),
     labels: settings.labels,
     delay_ms: duration("delayMs", settings.delayMs),

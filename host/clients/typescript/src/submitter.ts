@@ -2,18 +2,16 @@
 
 import { randomUUID } from "node:crypto";
 
-import { Feature } from "./feature.js";
 import { stringify } from "./json.js";
 import { type Item, Merger, type Outcome } from "./merger.js";
 import type { SubmitOptions } from "./options.js";
-import { fromProblem, hasKind, type Problem } from "./problems.js";
+import { fromProblem, type Problem } from "./problems.js";
 import type { Shape } from "./shape.js";
 import { taskFields } from "./submit.js";
 import { traceInBatch } from "./trace.js";
 import type { Request, Transport } from "./transport.js";
 import { uniqueKey } from "./unique.js";
 import type { Task } from "./values.js";
-import { warnOnce } from "./warnings.js";
 
 const SUBMITTED: Shape = { id: "string", existed: "boolean" };
 const ROUTE = { method: "POST", path: "/v1/tasks", toLeader: true };
@@ -49,7 +47,6 @@ export function submissionFields(
 
 export class Submitter {
   readonly #merger: Merger<Submission, string>;
-  readonly #holding = new Feature();
   #held = 0;
 
   constructor(private readonly http: Transport) {
@@ -58,7 +55,7 @@ export class Submitter {
 
   /** Returns the task's id. */
   async submit(task: Record<string, unknown>, { signal, retryUntil }: Limits): Promise<string> {
-    const json = stringify(task, warnOnce);
+    const json = stringify(task);
     const sendSingle = async (more: Partial<Request>) =>
       (await this.#sendOne(json, { ...more, retryUntil })).id;
     const context = traceInBatch();
@@ -78,26 +75,19 @@ export class Submitter {
     limitMs: number,
     limits: Limits,
   ): Promise<Submitted> {
-    if (this.#held >= HELD_MAX || !this.#holding.isUsable || !task.idempotency_key) {
+    if (this.#held >= HELD_MAX || !task.idempotency_key) {
       return { id: await this.submit(task, limits) };
     }
 
     const waitMs = Math.max(Math.floor(Math.min(limitMs, HOLD_MS)), 0);
     const time = { graceMs: waitMs, timeoutMs: this.http.timeoutMs + waitMs };
-    const json = stringify(task, warnOnce);
+    const json = stringify(task);
     this.#held++;
     try {
       return await this.#sendOne(json, { ...time, ...limits, query: { wait_ms: waitMs } });
-    } catch (error) {
-      if (!hasKind(error, "invalid")) throw error;
     } finally {
       this.#held--;
     }
-
-    // If this succeeds, the node has refused the parameter and not the task.
-    const id = await this.submit(task, limits);
-    this.#holding.onRefused();
-    return { id };
   }
 
   #sendOne(json: string, more: Partial<Request>): Promise<Submitted> {

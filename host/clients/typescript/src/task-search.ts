@@ -9,6 +9,8 @@ import type { Task } from "./values.js";
 
 // A task's record may hold an input and a result of 64 KiB each.
 const PAGE_TASKS = 100;
+// A node gives a running task three seconds to show whether it has begun a step.
+const CANCEL_WAIT_MS = 4_000;
 
 /** A filter that is misspelled or of the wrong type is an error, because it would select all tasks. */
 function queryOf(method: string, filters: TaskFilters): Query {
@@ -57,8 +59,15 @@ export async function* list(http: Transport, options: TaskListOptions): AsyncGen
   }
 }
 
-export function graceOf({ graceMs }: CancelOptions): Query {
+/** To a node, no grace period means no time limit, and 0 means no compensation. */
+function graceOf({ graceMs }: CancelOptions): Query {
   return { grace_ms: duration("graceMs", graceMs) };
+}
+
+export async function cancel(http: Transport, id: string, settings: CancelOptions): Promise<void> {
+  const path = `/v1/tasks/${segment(id)}/cancel`;
+  const query = graceOf(settings);
+  await http.command({ method: "POST", path, query, once: true, graceMs: CANCEL_WAIT_MS });
 }
 
 export async function cancelAll(
@@ -78,12 +87,10 @@ export async function retryAll(http: Transport, filters: RetryFilters): Promise<
   return http.json({ ...request, shape: { count: "number", skipped: "number" } });
 }
 
-export async function remove(http: Transport, id: string, tree = false): Promise<void> {
+export async function remove(http: Transport, id: string, tree = true): Promise<void> {
   if (typeof tree !== "boolean") throw invalid("tree", "a boolean", tree);
 
-  const request = { method: "DELETE", path: `/v1/tasks/${segment(id)}`, once: true };
-  if (!tree) return http.command(request);
-
-  const path = `${request.path}/tree`;
-  await http.json({ ...request, path, waitMs: 10_000, shape: { count: "number" } });
+  const path = `/v1/tasks/${segment(id)}`;
+  const query = tree ? {} : { tree };
+  await http.command({ method: "DELETE", path, query, once: true, waitMs: 10_000 });
 }

@@ -23,16 +23,14 @@ const AGENT = { keepAlive: true, timeout: 15_000, autoSelectFamily: true };
 export const CALL_GRACE_MS = 2_000;
 // Tries at each node before a proxy's 413 is believed. Waiting does not raise a size limit.
 const TOO_LARGE_TRIES = 3;
-/** The time that a stream gets to end after its last event, before its connection is closed. */
-export const STREAM_END_MS = 50;
-export const EVENT_STREAM = "text/event-stream";
+const EVENT_STREAM = "text/event-stream";
 const OCTET_STREAM = "application/octet-stream";
 // Every response of a node has this header.
 const NODE_HEADER = "quorate-trace";
 // Every response of a drained or stopping node has this one.
 const DRAINING_HEADER = "quorate-draining";
 const PROBE_TIMEOUT_MS = 2_000;
-// Selects the shape of responses. A node that is too old to know the header ignores it.
+// Without this header, a node of 0.1.0 leaves out fields such as a task's `session`.
 const API_VERSION = "2";
 
 export type Query = Record<string, string | number | boolean | readonly string[] | undefined>;
@@ -84,8 +82,6 @@ export interface Request {
   warn?: Warn;
   /** Receives the headers of the successful response. */
   onHeaders?(headers: http.IncomingHttpHeaders): void;
-  /** Accepts a body that JSON changes, and receives the description of the change. */
-  onLoss?: Warn;
 }
 
 export interface EventOptions {
@@ -102,8 +98,6 @@ export interface EventOptions {
   isFinite?: boolean;
   /** Throws `BufferedError` if a body has not started this long after its headers. */
   greetingMs?: number;
-  /** Ends with this event. It is yielded once the response has ended, which frees the connection. */
-  isLast?(event: ServerEvent): boolean;
 }
 
 /** A response's headers have arrived without the comment that the node sent with them. */
@@ -201,10 +195,10 @@ export class Transport {
     });
   }
 
-  /** Sends a request, and returns before the body, which is raw bytes or events. */
+  /** Sends a request, and returns before the events of its response. */
   open(request: Request): Promise<RoundTrip> {
     return this.#send(request, async (trip, response) => {
-      await expectType(trip, response, OCTET_STREAM, EVENT_STREAM);
+      await expectType(trip, response, EVENT_STREAM);
       return trip;
     });
   }
@@ -340,7 +334,7 @@ export class Transport {
   async *events(
     path: string,
     query: Query,
-    { shapes, signal, body, untraced, patient, isFinite, greetingMs, isLast }: EventOptions,
+    { shapes, signal, body, untraced, patient, isFinite, greetingMs }: EventOptions,
   ): AsyncGenerator<ServerEvent, void> {
     for (let failures = 1, served = 0; ; failures++) {
       const node = this.nodes.preferred;
@@ -352,10 +346,9 @@ export class Transport {
       const target = this.#target(node);
       const trip = this.#start(target, request, headersOf(request), limitMs);
       let error: QuorateError;
-      let last: ServerEvent | undefined;
       // Set only between the headers and the start of the body.
       let greetingDueMs: number | undefined;
-      const silenceMs = (): number => (last ? STREAM_END_MS : (greetingDueMs ?? STREAM_SILENCE_MS));
+      const silenceMs = (): number => greetingDueMs ?? STREAM_SILENCE_MS;
       try {
         await expectType(trip, await this.#success(trip, node), EVENT_STREAM);
         trip.limit();
@@ -364,22 +357,18 @@ export class Transport {
         greetingDueMs = greetingMs;
         for await (const event of trip.events(silenceMs)) {
           greetingDueMs = undefined;
-          if (last) break;
           const shape = event && shapes[event.name];
           if (shape && !hasShape(event.data, shape)) {
             throw foreignAnswer(200, JSON.stringify(event.data));
           }
           failures = 1;
-          if (shape && isLast?.(event)) last = event;
-          else if (shape) yield event;
+          if (shape) yield event;
           else if (event?.id) yield { name: "position", id: event.id, data: undefined };
         }
-        if (last) return void (yield last);
         if (isFinite) return;
         throw new UnavailableError("the node ended the stream", "unavailable");
       } catch (cause) {
         signal?.throwIfAborted();
-        if (last) return void (yield last);
         if (greetingDueMs !== undefined && trip.timedOut) throw new BufferedError();
         error = this.#classify(cause, trip, target, failures);
       } finally {
@@ -470,7 +459,7 @@ function headersOf(request: Request): Record<string, string> {
 
 function withBody(request: Request, body: unknown): Request {
   if (body === undefined) return request;
-  return { ...request, data: Buffer.from(stringify(body, request.onLoss)) };
+  return { ...request, data: Buffer.from(stringify(body)) };
 }
 
 async function readJson<T>(trip: RoundTrip, { shape, path }: Request): Promise<T> {
@@ -487,9 +476,9 @@ async function readJson<T>(trip: RoundTrip, { shape, path }: Request): Promise<T
 }
 
 /** Refuses a body that has no shape to check, if its head shows that no node has sent it. */
-async function expectType(trip: RoundTrip, response: http.IncomingMessage, ...types: string[]) {
+async function expectType(trip: RoundTrip, response: http.IncomingMessage, type: string) {
   const { statusCode = 0, headers } = response;
-  const hasType = types.some((type) => (headers["content-type"] ?? type).startsWith(type));
+  const hasType = (headers["content-type"] ?? type).startsWith(type);
   const isExpected = hasType || headers[NODE_HEADER];
   if (statusCode === 200 && isExpected) return;
   throw foreignAnswer(statusCode, (await trip.body()).toString());

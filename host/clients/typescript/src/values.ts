@@ -5,7 +5,6 @@ import { types } from "node:util";
 import { identify } from "./copies.js";
 import { parse, stringify } from "./json.js";
 import { libraryError } from "./permanence.js";
-import type { Warn } from "./warnings.js";
 
 /** A larger payload is stored as a blob. */
 export const INLINE_BYTES_MAX = 64 << 10;
@@ -25,7 +24,7 @@ export class Payload {
     return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(this.data);
   }
 
-  /** The content, parsed as JSON. It may start with a byte order mark. */
+  /** The content, parsed as JSON in UTF-8. It may start with a byte order mark. */
   json<T = unknown>(): T {
     return parse(this.data) as T;
   }
@@ -36,9 +35,9 @@ export type Stored = Inline | { blob: string; size: number };
 
 /**
  * Returns the bytes and the media type of bytes, text, `undefined` or any JSON value. A value that
- * JSON changes is an error, unless `onLoss` takes the warning.
+ * JSON would lose is an error.
  */
-export function encode(value: unknown, onLoss?: Warn): { data: Uint8Array; contentType: string } {
+export function encode(value: unknown): { data: Uint8Array; contentType: string } {
   const binary = (data: Uint8Array) => ({ data, contentType: "application/octet-stream" });
   if (value === undefined) return binary(new Uint8Array());
   if (value instanceof Payload) return binary(value.data);
@@ -49,7 +48,7 @@ export function encode(value: unknown, onLoss?: Warn): { data: Uint8Array; conte
   if (typeof value === "string") {
     return { data: Buffer.from(value), contentType: "text/plain; charset=utf-8" };
   }
-  return { data: Buffer.from(stringify(value, onLoss)), contentType: "application/json" };
+  return { data: Buffer.from(stringify(value)), contentType: "application/json" };
 }
 
 /** Throws if a handler's output is too large, which another attempt would not change. */
@@ -89,16 +88,22 @@ export interface Task {
   workflow?: WorkflowSummary;
   /** Present while the task is suspended. Its state is then `queued`. */
   waiting?: Waiting;
-  /** Requires feature level 27. */
   run?: RunSummary;
+}
+
+/** Returns a task's fairness key, or `undefined` if the task has none. */
+export function fairnessKeyOf(task: Task): string | undefined {
+  return task.spec.fairness_key as string | undefined;
 }
 
 /** A run's version, and the state of its failures and of its cancel. */
 export interface RunSummary {
   /** The version of the worker that had the latest attempt. */
   version?: string;
-  /** Whether the handler has `onFailure: "pause"`. */
+  /** Whether the run pauses on failure. */
   pauses?: boolean;
+  /** Whether only `retry` resumes the paused run, because another attempt could repeat an effect. */
+  until_retry?: boolean;
   /** The time at which the run paused. Its state is then `retrying`, and its `error` says why. */
   paused?: number;
   /** The time at which the run began to wait, while it does. */
@@ -187,7 +192,7 @@ export interface OutputChunk {
   /** `data` as UTF-8. A character that is split between chunks belongs to the later one. */
   text: string;
   attempt: number;
-  /** The number of bytes before this chunk. 0 after earlier chunks means that a retry starts over. */
+  /** The number of bytes before this chunk. With `restarts`, 0 voids any earlier chunks. */
   offset: number;
 }
 

@@ -2,8 +2,8 @@
 
 import type { Task } from "./values.js";
 
-/** The task's final record, an error, or `undefined` if the caller has to wait by itself. */
-export type WaitOutcome = { task: Task } | { error: unknown } | undefined;
+/** The task's final record, or an error. */
+export type WaitOutcome = { task: Task } | { error: unknown };
 
 export interface Wait {
   readonly id: string;

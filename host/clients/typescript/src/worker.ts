@@ -12,12 +12,15 @@ import { checkSchema } from "./schema.js";
 import type { EmittingJob, SessionJob } from "./session/api.js";
 import { turnHandler } from "./session/message.js";
 import { uniqueId } from "./unique.js";
+import { programFrames } from "./worker/call-sites.js";
 import type { Registered } from "./worker/handlers.js";
 import { hosting } from "./worker/hosting.js";
 import { MetricsSource } from "./worker/metrics.js";
+import { currentOrigin, type Origin, takeOver } from "./worker/reloads.js";
 import { checkReplay } from "./worker/replay-check.js";
 import { Runner } from "./worker/runner.js";
 import { StopSignals } from "./worker/signals.js";
+import { Code } from "./worker/version.js";
 import type { ReplayProblem } from "./workflow/api.js";
 
 // The API's limit on a version.
@@ -30,6 +33,9 @@ export class Worker {
   readonly #profile: Profile;
   readonly #metrics: MetricsSource;
   readonly #handlers = new Map<string, Registered>();
+  readonly #code = new Code();
+  // A hosted worker has none: its version is its deployment's digest, and it is never reloaded.
+  readonly #origin?: Origin;
   #defaultName?: { pid: number; name: string };
   #runner?: Runner;
 
@@ -40,11 +46,14 @@ export class Worker {
     }
     checkVersion(options.version);
     checkOnFailure(options.onFailure);
+    timeLimit("drainTimeoutMs", options.drainTimeoutMs);
 
     this.#givenName = options.name;
     this.#options = options;
     this.#profile = profileOf(options);
     this.#metrics = new MetricsSource(options.metrics);
+    this.#origin = hosting.serve ? undefined : currentOrigin();
+    this.#code.addCallers(this.#origin?.frames ?? []);
   }
 
   /** The agent's name. A default one is made on first use, so that clones of a process differ. */
@@ -64,7 +73,7 @@ export class Worker {
     options: TaskOptions = {},
   ): this {
     // A caller such as `forEach` may pass a further argument that is no options.
-    const { strict = false, stepRetries = 0, onFailure } = Object(options) as TaskOptions;
+    const { strict, stepRetries = 0, onFailure } = Object(options) as TaskOptions;
     checkOnFailure(onFailure);
     if (!Number.isInteger(stepRetries) || stepRetries < 0) {
       throw invalid("stepRetries", "a whole number", stepRetries);
@@ -74,8 +83,14 @@ export class Worker {
       throw new QuorateError(`the capability "${capability}" already has a handler`, "invalid");
     }
 
-    const pauses = (onFailure ?? this.#options.onFailure) === "pause";
-    this.#handlers.set(capability, { handler, strict: strict || pauses, stepRetries, pauses });
+    this.#handlers.set(capability, {
+      handler,
+      strict: strict !== false,
+      stepRetries,
+      onFailure: onFailure ?? this.#options.onFailure,
+    });
+    this.#code.addHandler(capability, handler);
+    if (this.#origin) this.#code.addCallers(programFrames());
     return this;
   }
 
@@ -88,12 +103,14 @@ export class Worker {
     handler: (job: SessionJob, message: Message) => unknown,
     options: SessionOptions<Message> = {},
   ): this {
-    const { schema, strict = true, stepRetries, onFailure, ...others } = options;
+    const { schema, strict, stepRetries, onFailure, ...others } = options;
     noOtherOptions("session", others);
     if (schema !== undefined) checkSchema("schema", schema);
     if (typeof handler !== "function") throw invalid("handler", "a function", handler);
 
-    return this.task(capability, turnHandler(handler, schema), { strict, stepRetries, onFailure });
+    this.task(capability, turnHandler(handler, schema), { strict, stepRetries, onFailure });
+    this.#code.addHandler(capability, handler);
+    return this;
   }
 
   /**
@@ -131,6 +148,9 @@ export class Worker {
    * Serves until `stop`, SIGTERM or SIGINT, and then drains. If a signal stopped the worker and a
    * handler ignores its cancellation, the process exits a second after this method returns.
    *
+   * The worker also drains and returns when it is replaced: by a newer registration of its name, or
+   * by the worker that its module creates when it is evaluated again, as under `next dev`.
+   *
    * An uncaught exception or unhandled rejection in code that a running handler started fails only
    * that attempt, aborts its `signal` and frees its slot, once its running steps are recorded. Any
    * other, including one that comes after its job has ended, is left to Node.js, which by default
@@ -147,22 +167,28 @@ export class Worker {
     }
 
     const client = new Client(this.#options);
-    const runner = new Runner(
-      client,
-      this.name,
-      this.#handlers,
-      this.#options,
-      this.#profile,
-      this.#metrics,
-    );
+    const options = { ...this.#options, version: this.#options.version ?? this.#code.version() };
+    const runner = new Runner(client, this.name, this.#handlers, options, this.#profile, this.#metrics);
     this.#runner = runner;
+
+    let onEnded = (): void => undefined;
+    const predecessors = takeOver({
+      origin: this.#origin ?? currentOrigin(),
+      name: this.name,
+      scope: JSON.stringify([client.http.urls, client.http.scope()]),
+      capabilities: [...this.#handlers.keys()],
+      yield: (reason) => runner.yield(reason),
+      ended: new Promise<void>((resolve) => (onEnded = resolve)),
+    });
+
     const signals = handleSignals ? new StopSignals(() => runner.stop()) : undefined;
     try {
-      await runner.run();
+      await runner.run(predecessors);
     } finally {
       signals?.close();
       this.#runner = undefined;
       client.close();
+      onEnded();
       if (signals?.received && runner.busy) setTimeout(() => process.exit(), 1_000).unref();
     }
   }

@@ -43,10 +43,15 @@ export async function journal(http: Transport, id: string): Promise<JournalEntry
   return [...byName.values()];
 }
 
-export async function tree(http: Transport, id: string, limit?: number): Promise<TaskTree> {
+export async function tree(
+  http: Transport,
+  id: string,
+  limit?: number,
+  signal?: AbortSignal,
+): Promise<TaskTree> {
   const shape: Shape = { tasks: [{ id: "string" }], truncated: "boolean" };
   const path = `/v1/tasks/${segment(id)}/tree`;
-  return http.json({ method: "GET", path, query: { limit }, shape, warn: emitWarning });
+  return http.json({ method: "GET", path, query: { limit }, shape, signal, warn: emitWarning });
 }
 
 export async function signal(client: Client, id: string, name: string, value: unknown) {

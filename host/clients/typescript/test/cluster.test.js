@@ -175,7 +175,7 @@ test("locks exclude, fence and notice their loss", async () => {
       await client.request("DELETE", `/v1/leases/${lock.lease.id}`);
       await until(() => lock.signal.aborted);
     };
-    return client.withLock("lock/a", outlast, { ttlMs });
+    return assert.rejects(client.withLock("lock/a", outlast, { ttlMs }), { name: "LockLostError" });
   });
 });
 
@@ -214,12 +214,12 @@ scenario("tasks, calls and broadcasts", async ({ name, start, submit }) => {
     assert.ok(data.equals((await result(await submit("echo", data))).data));
     assert.ok(data.equals((await client.call(echo, data, patient)).data));
   }
-  const { replies } = await client.broadcast(name, "all", { replies: true, ...patient });
+  const { replies } = await client.broadcast(name, "all", { capability: echo, replies: true, ...patient });
   assert.deepEqual(
     replies.map((reply) => reply.result.text),
     ["all"],
   );
-  assert.equal((await client.broadcast(name, "news", patient)).delivered, 1);
+  assert.equal((await client.broadcast(name, "news", { capability: echo, ...patient })).delivered, 1);
   await until(async () => (await client.get(`${name}/heard`)).text === "news");
   const many = await Promise.all(range(50).map(async (n) => result(await submit("echo", n))));
   assert.deepEqual(

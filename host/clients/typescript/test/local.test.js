@@ -1,5 +1,7 @@
 // The tests that share one LocalCluster. Run them with host/clients/test.
 import "./local/values.js";
+import "./local/urls.js";
+import "./local/stored-values.js";
 import "./local/released-programs.js";
 import "./local/tasks.js";
 import "./local/merger.js";
@@ -27,7 +29,15 @@ import "./local/workflow-deploys.js";
 import "./local/workflow-unawaited.js";
 import "./local/workflow-pauses.js";
 import "./local/workflow-versions.js";
+import "./local/workflow-defaults.js";
+import "./local/workflow-divergence.js";
+import "./local/workflow-compensation.js";
+import "./local/workflow-forgotten.js";
+import "./local/workflow-locks.js";
 import "./local/workflow-cache.js";
+import "./local/visible-failures.js";
+import "./local/default-versions.js";
+import "./local/replaced-workers.js";
 import "./local/drains.js";
 import "./local/draining-nodes.js";
 import "./local/back-pressure.js";

@@ -90,7 +90,7 @@ await chat.signal("approve", true, { turn: await chat.send({ at: 0 }, { key: "k"
 for await (const event of chat.events({ after: await chat.state("seen", 0) })) event.drops(1);
 (await chat.state<string[]>("history", [], { last: 2 })).at(0)?.trim();
 for await (const event of chat.events({ lastTurns: 5 })) event.drops(1);
-(await chat.ticket({ ttl: "1h", allow: ["events", "send"], signals: ["approve"] })).token.trim();
+(await chat.ticket({ ttl: "1h", allow: ["events", "queued", "send"], signals: ["approve"] })).token.trim();
 // @ts-expect-error A ticket cannot read the state.
 await chat.ticket({ allow: ["state"] });
 // @ts-expect-error Only a session has turns.

@@ -45,6 +45,8 @@ export class Emitter {
   // The number of events from outside steps since a step last began a try.
   #sinceLastTry = 0;
   #isSealed = false;
+  // Whether the last events may report a failure that a resumed run does not repeat.
+  #endsInFailure = false;
   #isClosed = false;
 
   constructor(
@@ -104,14 +106,17 @@ export class Emitter {
   /**
    * Takes no further event from outside a step. Only the first call counts.
    *
-   * The last events before a failure may report it. If the write of a step that still runs stored
-   * them, the next attempt would skip as many of its own.
+   * The last events before a failure may report it. If they were stored, the next attempt would skip
+   * as many of its own. So they are only kept if no attempt follows by itself.
    */
-  seal({ hasFailed }: { hasFailed: boolean }): void {
+  seal(end: "no-failure" | "retried" | "last"): void {
     if (this.#isSealed || this.#isClosed) return;
     this.#isSealed = true;
     this.#endGroup();
-    if (!hasFailed || this.#sinceLastTry === 0) return;
+    if (end === "no-failure" || this.#sinceLastTry === 0) return;
+
+    this.#endsInFailure = end === "last";
+    if (this.#endsInFailure) return;
 
     // The events from outside steps are either all held or all numbered.
     const held = [...this.#held].filter(({ isInStep }) => !isInStep);
@@ -146,10 +151,9 @@ export class Emitter {
 
   /** The notes for the write that stores these events, which `outside` has returned. */
   notesFor(events: readonly Emitted[]): Record<string, unknown>[] {
-    const { hasLevel27, version } = this.lease;
-    // Without notes of its own, a worker without a version would end the matching by place.
-    const writesNotes = version !== undefined || this.#repeats instanceof RepeatsByPlace;
-    return hasLevel27 && writesNotes ? encodeNotes(events, this.#stored, version) : [];
+    // A note without a version makes every later replay match by place, and not by count.
+    const version = this.#endsInFailure ? undefined : this.lease.version;
+    return encodeNotes(events, this.#stored, version);
   }
 
   onStored(events: readonly Emitted[]): void {
@@ -184,8 +188,7 @@ export class Emitter {
 
   async #countRepeats(): Promise<void> {
     const stored = await this.#publisher.storedOutsideSteps();
-    const mayHaveNotes = this.lease.hasLevel27 && stored > 0;
-    const noted = mayHaveNotes ? notedEvents(await this.journal.entries(), stored) : undefined;
+    const noted = stored > 0 ? notedEvents(await this.journal.entries(), stored) : undefined;
     const hasChanged = noted?.some(({ version }) => version !== this.lease.version);
 
     this.#stored = stored;

@@ -33,17 +33,17 @@ export interface SessionJob extends EmittingJob {
 }
 
 /**
- * A session's JSON values, as one turn sees them. Its changes commit with its result, so a turn that
+ * A session's values, as one turn sees them. Its changes commit with its result, so a turn that
  * fails changes only what it has saved. A step may read the state, but not change it.
  */
 export interface SessionState {
-  /** Returns a new copy of the value, converted by `schema`, or else `fallback`. */
+  /** Returns an equal copy of the value, converted by `schema`, or else `fallback`. */
   get<T = unknown>(key: string): Promise<T | undefined>;
   get<T>(key: string, fallback: T): Promise<T>;
   get<T, F = T>(key: string, fallback: F, options: { schema: Schema<T> }): Promise<T | F>;
   /** Returns the keys, sorted. */
   keys(): Promise<string[]>;
-  /** Encodes the value at once, so later changes to the object are not stored. */
+  /** Copies the value at once. It may be whatever a step can return, except `undefined`. */
   set(key: string, value: unknown): void;
   delete(key: string): void;
 }
@@ -62,12 +62,14 @@ export interface SavableState extends SessionState {
   /**
    * Adds an item to a list, and writes only that item. A key without a value becomes a list, and any
    * other value fails the turn. Like `set`, it encodes the item at once, and may not be called in a
-   * step. Requires feature level 27.
+   * step.
    */
   append(key: string, item: unknown): void;
+  /** @internal Appends an item in place of the one that this turn has appended last. */
+  replaceLast(key: string, item: unknown): void;
   /**
    * Commits the changes so far, so that they stay even if the turn fails or is stopped. Never throws
-   * `CancelledError`, and may not be called in a step. Requires feature level 27.
+   * `CancelledError`, and may not be called in a step.
    */
   save(): Promise<void>;
 }

@@ -2,34 +2,45 @@
 
 import { parse } from "../json.js";
 import { libraryError } from "../permanence.js";
+import { itemsOf, lastItems, listOf, typedItems, typedValue } from "../stored/companions.js";
+import { recordsOfItems, recordsOfValue } from "../stored/companions.js";
+import type { Typed, TypeRecord } from "../stored/companions.js";
+import type { Packed } from "../stored/pack.js";
 
 // The API's limit on a whole state.
 const STATE_BYTES_MAX = 64 << 20;
-const OPENING_BRACKET = "[".charCodeAt(0);
 
 /** An edit as it was at one moment, for a save or a completion. */
 export interface Change {
   /** The new value, or for an append a JSON array of the items. `undefined` deletes the key. */
   data: Uint8Array | undefined;
   isAppend: boolean;
+  /** Makes the companion's records, unless all is plain JSON. An append needs the stored items. */
+  records?: (before: unknown[]) => TypeRecord[];
+}
+
+/** A key's stored value and its companion. Of a list, both may have only the end. */
+export interface Committed {
+  data?: Uint8Array;
+  companion?: Uint8Array;
 }
 
 export class Edit {
   // The items are joined only for a request, which keeps many appends linear.
-  readonly #items: string[] = [];
+  readonly #items: Packed[] = [];
   #bytes = 0;
 
   private constructor(
     private readonly key: string,
     /** Whether the turn has set or deleted the key, so that its stored value does not matter. */
     readonly replaces: boolean,
-    private readonly value?: Buffer,
+    private readonly value?: Packed,
   ) {
-    this.#grow(value?.length ?? 0);
+    this.#grow(Buffer.byteLength(value?.json ?? ""));
   }
 
-  static setting(key: string, json: string): Edit {
-    return new Edit(key, true, Buffer.from(json));
+  static setting(key: string, value: Packed): Edit {
+    return new Edit(key, true, value);
   }
 
   static deleting(key: string): Edit {
@@ -45,33 +56,51 @@ export class Edit {
     return this.replaces && !this.value && this.#items.length === 0;
   }
 
-  append(json: string): void {
+  append(item: Packed): void {
     // `value` comes from `JSON.stringify`, so it has no white space.
-    if (this.value && this.value[0] !== OPENING_BRACKET) throw notAList(this.key);
+    if (this.value && !this.value.json.startsWith("[")) throw notAList(this.key);
 
-    this.#grow(Buffer.byteLength(json) + ",".length);
-    this.#items.push(json);
+    this.#grow(Buffer.byteLength(item.json) + ",".length);
+    this.#items.push(item);
+  }
+
+  /** Takes back the item that was appended last, if any. */
+  pop(): void {
+    const item = this.#items.pop();
+    if (item) this.#bytes -= Buffer.byteLength(item.json) + ",".length;
   }
 
   /** Returns a new copy of the value that the turn sees, or of its `last` items. */
-  read(stored: Uint8Array | undefined, last?: number): unknown {
-    const data = this.replaces ? this.value : stored;
-    if (!data && this.#items.length === 0) return undefined;
+  read(committed: Committed, last?: number): Typed | undefined {
+    const { data, companion } = this.replaces ? ({} as Committed) : committed;
+    const own = this.value && parsed(this.value);
+    if (!data && !own && this.#items.length === 0) return undefined;
 
-    const value = data ? decode(this.key, data) : [];
-    if (last === undefined && this.#items.length === 0) return value;
-    if (!Array.isArray(value)) throw notAList(this.key);
+    const form = data ? decode(this.key, data) : own ? own.form : [];
+    if (last === undefined && this.#items.length === 0) return own ?? typedValue(form, companion);
+    if (!Array.isArray(form)) throw notAList(this.key);
 
-    const added = lastItems(this.#items, last).map((json): unknown => JSON.parse(json));
-    return lastItems(value.concat(added), last);
+    const earlier = own ? itemsOf(form, own.shape) : typedItems(form, companion, last);
+    return listOf(lastItems(earlier.concat(lastItems(this.#items, last).map(parsed)), last));
   }
 
   toChange(): Change {
-    if (this.#items.length === 0) return { data: this.value, isAppend: false };
+    const { value } = this;
+    const items = [...this.#items];
+    if (items.length === 0) {
+      const records = value?.shape ? () => recordsOfValue(parsed(value)) : undefined;
+      return { data: value && Buffer.from(value.json), isAppend: false, records };
+    }
 
-    const earlier = this.value?.subarray(1, -1).toString();
-    const parts = earlier ? [earlier, ...this.#items] : this.#items;
-    return { data: Buffer.from(`[${parts.join()}]`), isAppend: !this.replaces };
+    const parts = [value?.json.slice(1, -1), ...items.map(({ json }) => json)].filter(Boolean);
+    const change = { data: Buffer.from(`[${parts.join()}]`), isAppend: !this.replaces };
+    if (!value?.shape && items.every(({ shape }) => !shape)) return change;
+
+    const records = (before: unknown[]) => {
+      const earlier = value ? itemsOf(JSON.parse(value.json) as unknown[], value.shape) : [];
+      return recordsOfItems(before, earlier.concat(items.map(parsed)));
+    };
+    return { ...change, records };
   }
 
   #grow(bytes: number): void {
@@ -83,10 +112,8 @@ export class Edit {
   }
 }
 
-/** Without a `count`, returns all items. */
-function lastItems<T>(list: T[], count: number | undefined): T[] {
-  // `slice(-0)` would return the whole list.
-  return count === undefined ? list : list.slice(Math.max(list.length - count, 0));
+function parsed({ json, shape }: Packed): Typed {
+  return { form: JSON.parse(json), shape };
 }
 
 function decode(key: string, data: Uint8Array): unknown {

@@ -9,10 +9,12 @@ import type { SubmitOptions, TicketOptions } from "../options.js";
 import { unlessMissing } from "../problems.js";
 import type { SessionInfo, SessionTicket } from "../records.js";
 import type { Shape } from "../shape.js";
+import { COMPANION, companionOf, listOf, typedItems, typedValue } from "../stored/companions.js";
+import { Unpacker } from "../stored/unpack.js";
 import { checkSubmitOptions } from "../submit.js";
 import type { Query, Request } from "../transport.js";
 import { encode } from "../values.js";
-import { readState, sessionPath } from "./requests.js";
+import { readTyped, sessionPath } from "./requests.js";
 
 // The time that a node may give a turn to begin the wait for a signal.
 const SIGNAL_WAIT_MS = 2_000;
@@ -84,7 +86,7 @@ export class Session {
 
   /**
    * Gets a ticket, with which a browser can use this session alone. It costs no commit, and ends with
-   * this client's token at the latest. Requires feature level 27.
+   * this client's token at the latest.
    */
   async ticket(options: TicketOptions = {}): Promise<SessionTicket> {
     if (typeof options !== "object") throw invalid("options", "an object", options);
@@ -123,10 +125,19 @@ export class Session {
     if (needsKey && typeof key !== "string") throw invalid("key", "a string", key);
 
     const { http } = this.#client;
-    const stored = await readState(http, this.#path, http.scope({ key, last })).catch(unlessMissing);
+    const stored = await readTyped(http, this.#path, { key, last }).catch(unlessMissing);
     const values = new Map<string, unknown>();
     for (const [name, value] of stored ?? []) {
-      values.set(name, parse(await this.#client.load(value)));
+      if (name.startsWith(COMPANION)) continue;
+      const json = parse(await this.#client.load(value));
+      const types = stored?.get(companionOf(name));
+      const companion = types && (await this.#client.load(types));
+
+      const { form, shape } =
+        last === undefined
+          ? typedValue(json, companion)
+          : listOf(typedItems(json as unknown[], companion, last));
+      values.set(name, new Unpacker().unpack(form, shape));
     }
 
     if (key === undefined) return Object.fromEntries(values);
@@ -154,11 +165,14 @@ export class Session {
     }
   }
 
-  /** Deletes the state and the events. Unfinished turns are a conflict, or `force` cancels them. */
+  /**
+   * Deletes the state, the events, and the turns with their descendants. Unfinished ones are a
+   * conflict, unless `force` cancels them.
+   */
   async delete(options: { force?: boolean } = {}): Promise<void> {
     const { force, ...others } = options;
     noOtherOptions("delete", others);
-    await this.#client.http.command(this.#request("DELETE", "", { force }));
+    await this.#client.http.command({ ...this.#request("DELETE", "", { force }), waitMs: 10_000 });
   }
 
   get #path(): string {

@@ -1,14 +1,18 @@
 /** A turn's view of its session's state, and the changes that commit with its result. */
 
 import { invalid } from "../checks.js";
-import { stringifyForTask } from "../json.js";
+import { parse } from "../json.js";
 import { libraryError } from "../permanence.js";
 import { hasKind } from "../problems.js";
-import { type Schema, validated } from "../schema.js";
+import type { Schema } from "../schema.js";
+import { COMPANION, companionOf, CONTEXT_ITEMS, withContext } from "../stored/companions.js";
+import { pack, type Packed } from "../stored/pack.js";
+import { restore } from "../stored/restore.js";
 import { fromInline, INLINE_BYTES_MAX, type Stored, toInline } from "../values.js";
 import type { Engine } from "../workflow/engine.js";
 import type { HeldLease, StateQuery, StateWrite, Turn } from "../workflow/host.js";
-import { type Change, Edit } from "./edit.js";
+import { type Change, type Committed, Edit } from "./edit.js";
+import { type Changes, SavedChanges } from "./saved.js";
 
 // The API's limit on a key.
 const KEY_BYTES_MAX = 256;
@@ -19,8 +23,6 @@ const BLOB_BYTES_MIN = 64;
 // The blobs that one turn uploads at a time.
 const UPLOADS_MAX = 8;
 
-export type Changes = Map<string, Change>;
-
 export interface ReadOptions {
   schema?: Schema;
   last?: number;
@@ -30,6 +32,7 @@ export interface ReadOptions {
 export type Loaded<T> = () => T;
 
 export class TurnState {
+  readonly saved = new SavedChanges();
   // The committed state cannot change during a turn, so each part is read once.
   #all?: Promise<Map<string, Stored>>;
   readonly #fetched = new Map<string, Promise<Uint8Array | undefined>>();
@@ -38,11 +41,13 @@ export class TurnState {
   readonly #edits = new Map<string, Edit>();
   // The edits that have changed since the last call of `save`.
   readonly #unsaved = new Map<string, Edit>();
+  // The keys to which the turn has given more than plain JSON, even if it has replaced that.
+  readonly #typed = new Set<string>();
 
   constructor(
     private readonly engine: Engine,
     private readonly lease: HeldLease,
-    turn: Turn,
+    private readonly turn: Turn,
     private readonly signal: AbortSignal,
   ) {
     if (turn.state) this.#all = Promise.resolve(new Map(Object.entries(turn.state)));
@@ -52,15 +57,11 @@ export class TurnState {
     const { schema, last } = options;
     checkKey(key);
 
-    let committed: Uint8Array | undefined;
-    if (!this.#edits.get(key)?.replaces) {
-      committed = await (last === undefined ? this.#value(key) : this.#tail(key, last));
-    }
+    const committed = this.#edits.get(key)?.replaces ? {} : await this.#committed(key, last);
 
     return () => {
-      const value = this.#editOf(key).read(committed, last);
-      if (value === undefined) return fallback;
-      return schema ? validated(schema, value, `the state's "${key}"`) : value;
+      const typed = this.#editOf(key).read(committed, last);
+      return typed ? restore(typed, schema, `the state's "${key}"`) : fallback;
     };
   }
 
@@ -73,27 +74,32 @@ export class TurnState {
         if (edit.deletes) keys.delete(key);
         else keys.add(key);
       }
-      return [...keys].sort();
+      return [...keys].filter((key) => !key.startsWith(COMPANION)).sort();
     };
   }
 
   set(key: string, value: unknown): void {
-    checkKey(key);
-    this.#record(key, Edit.setting(key, stringifyForTask(`the state's "${key}"`, value)));
+    checkChange(key);
+    this.#record(key, Edit.setting(key, this.#pack(key, `the state's "${key}"`, value)));
   }
 
   /** Ignores the stored value even if it is at hand, because another attempt may not have it. */
   append(key: string, item: unknown): void {
-    checkKey(key);
-    const json = stringifyForTask(`the item for the state's "${key}"`, item);
+    checkChange(key);
+    const packed = this.#pack(key, `the item for the state's "${key}"`, item);
 
     const edit = this.#editOf(key);
-    edit.append(json);
+    edit.append(packed);
     this.#record(key, edit);
   }
 
+  replaceLast(key: string, item: unknown): void {
+    this.#edits.get(key)?.pop();
+    this.append(key, item);
+  }
+
   delete(key: string): void {
-    checkKey(key);
+    checkChange(key);
     this.#record(key, Edit.deleting(key));
   }
 
@@ -104,10 +110,21 @@ export class TurnState {
     return unsaved;
   }
 
-  /** The changes for a completion, which has the saved ones too. */
+  /** The changes for a completion, which go over the saved ones. */
   async encodeChanges(eventBytes: number, isReplayable: boolean): Promise<StateWrite | undefined> {
     if (this.#edits.size === 0) return undefined;
-    return this.encode(changesOf(this.#edits), eventBytes, isReplayable);
+    const changes = this.saved.unsaved(await this.withCompanions(changesOf(this.#edits)));
+    return this.encode(changes, eventBytes, isReplayable);
+  }
+
+  async withCompanions(own: Changes): Promise<Changes> {
+    const changes = new Map(own);
+    for (const [key, change] of own) {
+      if (this.#changesCompanion(key, change)) {
+        changes.set(companionOf(key), await this.#companionChange(key, change));
+      }
+    }
+    return changes;
   }
 
   /** Uploads the large values, and returns the fields for a request that also has events. */
@@ -119,9 +136,53 @@ export class TurnState {
       else state.set(key, stored);
     }
 
-    // Older nodes reject `append` even if it is empty.
-    if (append.size === 0) return { state: Object.fromEntries(state) };
     return { state: Object.fromEntries(state), append: Object.fromEntries(append) };
+  }
+
+  #pack(key: string, what: string, value: unknown): Packed {
+    if (value === undefined) throw libraryError(`${what} is undefined; use null`);
+    try {
+      const packed = pack(value);
+      if (packed.shape) this.#typed.add(key);
+      return packed;
+    } catch (error) {
+      throw libraryError(`${what} is invalid: ${(error as Error).message}`);
+    }
+  }
+
+  /** A new value must remove the types of the stored one, and of one that the turn has saved. */
+  #changesCompanion(key: string, { isAppend, records }: Change): boolean {
+    if (isAppend) return records !== undefined;
+    const { state } = this.turn;
+    return this.#typed.has(key) || !state || Object.hasOwn(state, companionOf(key));
+  }
+
+  async #companionChange(key: string, { isAppend, records }: Change): Promise<Change> {
+    const made = records?.(isAppend ? await this.#context(key) : []) ?? [];
+    const deletes = made.length === 0 && !isAppend;
+    return { data: deletes ? undefined : Buffer.from(JSON.stringify(made)), isAppend };
+  }
+
+  /** The end of a stored list, which the digests of new items cover. */
+  async #context(key: string): Promise<unknown[]> {
+    const isLongEnough = ([id]: [string, unknown]) =>
+      id.slice(id.indexOf("/") + 1) === key && parseInt(id) >= CONTEXT_ITEMS;
+    const data = await ([...this.#tails].find(isLongEnough)?.[1] ?? this.#tail(key, CONTEXT_ITEMS));
+
+    // The cluster refuses an append to anything but a list.
+    try {
+      const form = data && parse(data);
+      return Array.isArray(form) ? form : [];
+    } catch {
+      return [];
+    }
+  }
+
+  async #committed(key: string, last: number | undefined): Promise<Committed> {
+    const read = (name: string, count: number | undefined) =>
+      count === undefined ? this.#value(name) : this.#tail(name, count);
+    const companion = await read(companionOf(key), last);
+    return { data: await read(key, companion ? withContext(last) : last), companion };
   }
 
   #editOf(key: string): Edit {
@@ -195,8 +256,8 @@ export class TurnState {
       return await this.#load(values.get(key));
     } catch (error) {
       if (!hasKind(error, "invalid")) throw error;
-      // The value is no list, or the node is too old. With the whole value, the read ends in the
-      // same way as in an attempt that has the value at hand.
+      // The value is no list. With the whole value, the read ends in the same way as in an attempt
+      // that has the value at hand.
       return this.#value(key);
     }
   }
@@ -218,6 +279,13 @@ export class TurnState {
 
 function changesOf(edits: ReadonlyMap<string, Edit>): Changes {
   return new Map([...edits].map(([key, edit]) => [key, edit.toChange()]));
+}
+
+function checkChange(key: string): void {
+  checkKey(key);
+  if (key.startsWith(COMPANION)) {
+    throw libraryError(`keys of the state that start with ${COMPANION} are reserved`);
+  }
 }
 
 function checkKey(key: unknown): void {

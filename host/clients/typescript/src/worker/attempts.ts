@@ -1,7 +1,6 @@
 /** One attempt of a task or call, from its wait for a slot to the report of its outcome. */
 
 import { ConflictError, QuorateError, TimedOutError } from "../errors.js";
-import { fairnessKeyIn } from "../labels.js";
 import { LazyAbort } from "../lazy-abort.js";
 import { untilTick } from "../pacing.js";
 import { throwSizeLimitAsFinal } from "../persist.js";
@@ -11,16 +10,16 @@ import { clip, REASON_BYTES_MAX, summaryOf } from "../summary.js";
 import { sleep, waitAtMost } from "../time.js";
 import { ofTask, ofUnrecordedCall } from "../trace.js";
 import { checkSize, toInline } from "../values.js";
-import { MustPause } from "../workflow/deferrals.js";
+import { type FailureMode, MustPause } from "../workflow/failure-mode.js";
 import type { Effects } from "../workflow/host.js";
 import { Suspended } from "../workflow/scope.js";
 import type { Drain } from "./drain.js";
-import { type Failure, failureOf } from "./failure.js";
+import { failureOf } from "./failure.js";
 import type { Handlers, Outcome } from "./handlers.js";
 import type { Link } from "./link.js";
 import { Output, REPLY_BYTES_MAX } from "./output.js";
 import { ProgressReporter } from "./progress.js";
-import { type Call, type Grant, LEVEL_PAUSES, RENEWED, turnOf } from "./protocol.js";
+import { type Call, type Grant, RENEWED, turnOf } from "./protocol.js";
 import type { Report } from "./reports.js";
 import { Slots } from "./slots.js";
 
@@ -64,30 +63,31 @@ export class Attempts {
       return defer(NO_SLOT);
     }
     const ended = new LazyAbort();
+    const mode = this.handlers.failureModeOf(grant.spec);
     const firstRenewal = this.link.isSandboxed ? undefined : this.#scheduleRenewals(grant, job, ended);
     try {
       let verb = "complete";
       let body: Report;
       let effects: Effects | undefined;
       try {
-        const execute = () => this.#executeTask(grant, job, ended);
+        const execute = () => this.#executeTask(grant, job, ended, mode);
         const outcome = await this.#inSession(grant, job, execute);
         const { data, isReplayable } = outcome;
         const result = await this.link.engine.upload("store a result", signal, data, { isReplayable });
         body = { token, result };
         effects = outcome.effects;
-      } catch (thrown) {
-        if (thrown instanceof Suspended) return true;
+      } catch (end) {
+        if (end instanceof Suspended) return true;
         signal.throwIfAborted();
+
+        const thrown = mode.doubt ?? end;
         const failure = failureOf(thrown);
-        if (thrown instanceof MustPause && hasLevel27(grant)) {
-          this.link.warn(`task ${id} cannot go on: ${thrown.reason}`);
-          return await this.#pause(grant, thrown.reason, signal);
-        }
         if (failure.later && (await defer(failure.later))) return true;
-        this.#log(id, failure);
-        if (!failure.retry && !failure.isFinal && this.#pauses(grant)) {
-          return await this.#pause(grant, failure.reason, signal);
+
+        this.link.failures.onJobFailed(id, thrown);
+        if (!failure.retry && !failure.isFinal && mode.pausesAt(thrown)) {
+          const untilRetry = thrown instanceof MustPause && thrown.untilRetry;
+          return await this.#pause(grant, failure.reason, signal, untilRetry);
         }
         [verb, body] = ["fail", { token, reason: failure.reason, retry: failure.retry }];
       }
@@ -95,7 +95,7 @@ export class Attempts {
       if (effects) {
         const refusal = await this.#completeWithEffects(id, body, effects, signal);
         if (!refusal) return true;
-        if (!refusal.retry && this.#pauses(grant)) {
+        if (!refusal.retry && mode.pauses) {
           return await this.#pause(grant, refusal.reason, signal);
         }
         verb = "fail";
@@ -111,14 +111,14 @@ export class Attempts {
     }
   }
 
-  /** Whether a failure that no retry can get past pauses the run. */
-  #pauses(grant: Grant): boolean {
-    return hasLevel27(grant) && this.handlers.pauses(grant.spec);
-  }
-
-  async #pause({ lease }: Grant, reason: string, signal: AbortSignal): Promise<true> {
+  async #pause(
+    { lease }: Grant,
+    reason: string,
+    signal: AbortSignal,
+    untilRetry = false,
+  ): Promise<true> {
     const { task, token } = lease;
-    const body = { token, reason: clip(reason, REASON_BYTES_MAX) };
+    const body = { token, reason: clip(reason, REASON_BYTES_MAX), until_retry: untilRetry };
     const path = `/v1/tasks/${task}/pause`;
     const request = () => this.link.tell(path, body, { signal, toLeader: true });
     await this.link.persist(`pause task ${task}`, signal, request);
@@ -171,7 +171,12 @@ export class Attempts {
     }
   }
 
-  async #executeTask(grant: Grant, job: AbortController, ended: LazyAbort): Promise<Outcome> {
+  async #executeTask(
+    grant: Grant,
+    job: AbortController,
+    ended: LazyAbort,
+    failureMode: FailureMode,
+  ): Promise<Outcome> {
     const { signal } = job;
     const { task: id, token, attempt } = grant.lease;
     const tell = (kind: "output" | "progress", body: object) =>
@@ -186,7 +191,7 @@ export class Attempts {
       const progress = (done: number, note?: string) => reporter.report(done, note);
       const traceparent = ofTask(grant.spec.trace, id, token);
       const labels = grant.spec.labels ?? {};
-      const fairnessKey = fairnessKeyIn(grant.spec);
+      const fairnessKey = grant.spec.fairness_key;
       const facts = { id, token, attempt, traceparent, signal, labels, fairnessKey, progress };
 
       const lease = {
@@ -201,8 +206,11 @@ export class Attempts {
         turn: turnOf(grant),
         journal: grant.isRepeat ? undefined : grant.journal,
         isRepeat: grant.isRepeat,
-        hasLevel27: hasLevel27(grant),
         version: this.version,
+        failureMode,
+        onStepFailed: (step: string, thrown: unknown) =>
+          this.link.failures.onStepFailed(id, step, thrown),
+        notesFirstStep: this.link.isSandboxed,
       };
       return await this.handlers.run(grant.spec, facts, output, lease);
     } finally {
@@ -300,20 +308,18 @@ export class Attempts {
       signal.throwIfAborted();
       const failure = failureOf(thrown);
       if (call.reply && failure.later && (await this.#defer(path, failure.later, signal))) return;
-      this.#log(id, failure);
+      this.link.failures.onJobFailed(id, thrown);
       if (call.reply) await reply({ error: failure.summary, retry: failure.retry });
       return;
     }
     const body = { result: toInline(outcome.data) };
     await reply(body, output.isStreamed ? outcome.offset : undefined).catch((error: unknown) => {
-      // A node that takes no chunks takes no offset either.
-      if (output.isStreamed && hasKind(error, "invalid")) return reply(body);
       if (hasKind(error, "too-large")) return reply({ error: error.message, retry: false });
       throw error;
     });
   }
 
-  /** Hands a job back to the node. Returns false if the node refuses, as an old one does. */
+  /** Hands a job back to the node. Returns false if the node refuses. */
   async #defer(path: string, body: object, signal: AbortSignal): Promise<boolean> {
     const request = () => this.link.tell(`${path}/defer`, body, { signal });
     try {
@@ -324,16 +330,8 @@ export class Attempts {
       return false;
     }
   }
-
-  #log(id: string, { details }: Failure): void {
-    this.link.warn(`job ${id} failed: ${details}`);
-  }
 }
 
 function renewalIntervalMs({ term_ms }: Grant["lease"]): number {
   return Math.min(term_ms / 3, RENEW_MS);
-}
-
-function hasLevel27({ feature_level = 0 }: Grant): boolean {
-  return feature_level >= LEVEL_PAUSES;
 }

@@ -25,6 +25,7 @@ interface Lookup {
 
 export class Drain {
   #deadline?: number;
+  #isReplaced = false;
   // By the capabilities that the worker's remaining tasks require.
   readonly #lookups = new Map<string, Lookup>();
 
@@ -42,13 +43,18 @@ export class Drain {
     this.#deadline ??= performance.now() + this.timeoutMs;
   }
 
+  /** Makes every workflow leave at its next step, because newer code is waiting to take over. */
+  onReplaced(): void {
+    this.#isReplaced = true;
+  }
+
   /** Whether a task should start no further step here. Returns `undefined` before the drain. */
   handsOver(task: Grant["spec"], longestStepMs: number): Promise<boolean> | undefined {
     // The ledger refuses to defer a task whose results are compared among nodes.
     if (this.#deadline === undefined || task.liars_max) return undefined;
 
     const neededMs = Math.max(2 * longestStepMs, Math.min(RESERVE_MS, this.timeoutMs / 4));
-    if (this.leftMs < neededMs) return Promise.resolve(true);
+    if (this.#isReplaced || this.leftMs < neededMs) return Promise.resolve(true);
     return this.#hasSuccessor(task).then((isUp) => isUp || this.leftMs < neededMs);
   }
 

@@ -6,7 +6,7 @@ import { endsRun } from "../permanence.js";
 import { clip, isError, REASON_BYTES_MAX, summaryOf } from "../summary.js";
 import { StepFailedError } from "../workflow/api.js";
 import { HandedOver } from "../workflow/deferrals.js";
-import { recordedFailures } from "../workflow/operation.js";
+import { isRecorded, isRetried } from "../workflow/failures.js";
 
 const CAUSES_MAX = 3;
 // In a bundle, this library's frames cannot be told from the handler's, so all are kept.
@@ -20,7 +20,7 @@ export interface Failure {
   /** `Type: message` on one line, the handler's stack frames from the innermost, and the causes. */
   details: string;
   retry: boolean;
-  /** Whether the failure ends even a run whose handler has `onFailure: "pause"`. */
+  /** Whether the failure ends even a run that pauses on failure. */
   isFinal: boolean;
   later?: { delay_ms: number; reason: string };
 }
@@ -37,8 +37,7 @@ export function failureOf(thrown: unknown): Failure {
   try {
     const isStep = thrown instanceof StepFailedError;
     const original = isStep ? thrown.cause : thrown;
-    const isRecorded = isStep && (recordedFailures.has(thrown) || !("cause" in thrown));
-    failure.retry = !(isRecorded || original instanceof PermanentError);
+    failure.retry = isRetried(thrown);
     failure.isFinal = endsRun(original);
     if (original instanceof RetryLater) {
       // To a node, a delay of 0 means that the worker could not start the job.
@@ -47,7 +46,7 @@ export function failureOf(thrown: unknown): Failure {
     }
 
     failure.reason = failure.details = fit(
-      isRecorded ? withAdvice(summary, thrown.step) : summary,
+      isStep && isRecorded(thrown) ? withAdvice(summary, thrown.step) : summary,
       traceOf(thrown, CAUSES_MAX),
     );
     if (isDeliberate(thrown)) {

@@ -2,21 +2,22 @@
 
 import { setImmediate } from "node:timers/promises";
 
+import { PermanentError } from "../errors.js";
 import { Job, type RunningJob } from "../job.js";
-import type { TaskOptions } from "../options.js";
+import type { OnFailure, TaskOptions } from "../options.js";
 import type { EmittingJob } from "../session/api.js";
 import { waitAtMost } from "../time.js";
 import { inHandlerSpan } from "../trace.js";
 import { checkSize, encode, type Payload } from "../values.js";
-import { warnOnce } from "../warnings.js";
 import { CancelledError } from "../workflow/api.js";
+import { FailureMode } from "../workflow/failure-mode.js";
 import type { Effects, HeldLease } from "../workflow/host.js";
 import { Scope, Stopped, Suspended } from "../workflow/scope.js";
 import { failureOf } from "./failure.js";
 import { drain, isStreamed } from "./generator.js";
 import type { Link } from "./link.js";
 import type { Output } from "./output.js";
-import type { Input } from "./protocol.js";
+import type { Grant, Input } from "./protocol.js";
 import { owningStrays } from "./strays.js";
 
 // A cancelled handler that runs for longer is reported as stuck.
@@ -36,7 +37,13 @@ export interface Outcome {
 
 export interface Registered extends TaskOptions {
   handler: (job: EmittingJob) => unknown;
-  pauses: boolean;
+}
+
+/** The fields of a registration that name the handlers with an explicit `onFailure`. */
+export function failureLists(handlers: ReadonlyMap<string, Registered>) {
+  const having = (option: OnFailure) =>
+    [...handlers].filter(([, { onFailure }]) => onFailure === option).map(([name]) => name);
+  return { pausing: having("pause"), failing: having("fail") };
 }
 
 /** Lets a workflow record its running steps before an uncaught error ends its attempt. */
@@ -51,14 +58,20 @@ export class Handlers {
     private readonly byCapability: ReadonlyMap<string, Registered>,
   ) {}
 
-  capabilityOf(work: Input): string | undefined {
-    // Any agent may get a task that names no capability.
-    const wanted = work.capabilities?.length ? work.capabilities : [...this.byCapability.keys()];
-    return wanted.find((name) => this.byCapability.has(name));
+  capabilityOf({ capabilities = [] }: Input): string | undefined {
+    if (capabilities.length > 0) return capabilities.find((name) => this.byCapability.has(name));
+
+    // Any agent may get a task that names no capability. Choosing among handlers would be a guess.
+    const [only, other] = this.byCapability.keys();
+    return other === undefined ? only : undefined;
   }
 
-  pauses(work: Input): boolean {
-    return this.byCapability.get(this.capabilityOf(work) ?? "")?.pauses ?? false;
+  /** Returns a new mode, for one attempt of this task. */
+  failureModeOf(task: Grant["spec"]): FailureMode {
+    const registered = this.byCapability.get(this.capabilityOf(task) ?? "");
+    // The ledger refuses to pause a task whose results are compared among nodes.
+    const onFailure = task.liars_max ? "fail" : registered?.onFailure;
+    return new FailureMode(onFailure, task.session !== undefined);
   }
 
   /**
@@ -68,11 +81,9 @@ export class Handlers {
   async run(work: Input, facts: Facts, output: Output, lease?: HeldLease): Promise<Outcome> {
     const capability = this.capabilityOf(work) ?? "";
     const registered = this.byCapability.get(capability);
-    if (!registered) {
-      throw new Error(`this worker has no handler for ${work.capabilities?.join(", ")}`);
-    }
-    const { handler, strict: isStrict, stepRetries, pauses } = registered;
-    const held = lease && { ...lease, isStrict, stepRetries, pauses: pauses && lease.hasLevel27 };
+    if (!registered) throw this.#refusalOf(work);
+    const { handler, strict: isStrict, stepRetries } = registered;
+    const held = lease && { ...lease, isStrict, stepRetries };
 
     // The ledger refuses to defer a task whose results are compared among nodes.
     const mayDefer = lease && !work.liars_max;
@@ -92,7 +103,7 @@ export class Handlers {
         const toOutcome = async (): Promise<Outcome> => {
           const value = await handler(scope.extend(job as RunningJob));
           if (isStreamed(value)) return drain(value, output, signal).then(() => output.remainder());
-          const { data } = encode(value, (loss) => this.#warnOfLoss(capability, loss));
+          const { data } = encode(value);
           checkSize(data.byteLength);
           return { offset: 0, data };
         };
@@ -110,8 +121,14 @@ export class Handlers {
     }
   }
 
-  #warnOfLoss(capability: string, loss: string): void {
-    warnOnce(`in a result of "${capability}", ${loss}`, (text) => this.link.warn(text));
+  #refusalOf({ capabilities = [] }: Input): Error {
+    if (capabilities.length > 0) {
+      return new Error(`this worker has no handler for ${capabilities.join(", ")}`);
+    }
+    const names = [...this.byCapability.keys()].join(", ");
+    return new PermanentError(
+      `the job names no capability, and this worker has several; name one of: ${names}`,
+    );
   }
 
   /**

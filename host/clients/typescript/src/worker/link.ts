@@ -2,6 +2,7 @@ import type { Client } from "../client.js";
 import { type Log, persist } from "../persist.js";
 import type { Request } from "../transport.js";
 import { Engine } from "../workflow/engine.js";
+import { FailureLog } from "./failure-log.js";
 import { HttpHost } from "./http-host.js";
 import { LiveReports } from "./live-reports.js";
 import type { Agent } from "./protocol.js";
@@ -13,6 +14,7 @@ export class Link implements Log {
   readonly reports: Reports;
   readonly live: LiveReports;
   readonly engine: Engine;
+  readonly failures = new FailureLog((message) => this.warn(message));
 
   constructor(
     readonly client: Client,

@@ -1,7 +1,5 @@
 /** Sends the renewals, events, output and progress of a worker's jobs in shared requests. */
 
-import { QuorateError } from "../errors.js";
-import { Feature } from "../feature.js";
 import { stringify } from "../json.js";
 import { type Item, Merger, type Outcome } from "../merger.js";
 import { fromProblem, type Problem } from "../problems.js";
@@ -9,8 +7,6 @@ import type { Shape } from "../shape.js";
 import type { Request, Transport } from "../transport.js";
 
 const RESULTS: Shape = { results: [{}] };
-// An older node, or a proxy that lists the routes, does not know the batch's route.
-const UNKNOWN_ROUTE = [403, 404, 405, 501];
 
 type Kind = "renew" | "events" | "output" | "progress";
 
@@ -30,12 +26,11 @@ interface Results {
   results: { accepted?: object; problem?: Problem }[];
 }
 
-/** A report that is alone takes its own route. So do all, if the node knows no batches. */
+/** A report that is alone takes its own route. */
 export class LiveReports {
   // A renewal must not wait for the upload of a large chunk.
   readonly #renewals: Merger<LiveItem, unknown>;
   readonly #streams: Merger<LiveItem, unknown>;
-  readonly #batches = new Feature();
 
   constructor(
     private readonly http: Transport,
@@ -70,7 +65,7 @@ export class LiveReports {
       return settings.shape ? this.http.json(request, body) : this.http.command(request, body);
     };
     // Events for which a node needs extra time would hold up a batch.
-    if (settings.graceMs || !this.#batches.isUsable) return sendSingle({});
+    if (settings.graceMs) return sendSingle({});
 
     const makeItem = () => ({ json: stringify(inBatch), isCall });
     return merger.send(makeItem, sendSingle, settings.signal, settings.timeoutMs);
@@ -81,13 +76,7 @@ export class LiveReports {
     // A call waits at the worker's own node, which need not be the leader.
     const toLeader = !items.some(({ isCall }) => isCall);
     const request = { method: "POST", path: "/v1/tasks:report", data, toLeader, ...more };
-    const { results } = await this.http
-      .json<Results>({ ...request, shape: RESULTS })
-      .catch((error: unknown) => {
-        const isUnknown = error instanceof QuorateError && UNKNOWN_ROUTE.includes(error.status ?? 0);
-        if (isUnknown) this.#batches.onRefused();
-        throw error;
-      });
+    const { results } = await this.http.json<Results>({ ...request, shape: RESULTS });
     if (results.length !== items.length) return [];
 
     return results.map(({ accepted, problem }) =>

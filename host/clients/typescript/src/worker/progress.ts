@@ -46,7 +46,7 @@ export class ProgressReporter {
     const note = clip(value.note, NOTE_BYTES_MAX);
     this.#request = this.send({ done_ppm: Math.round(value.done * 1_000_000), note })
       .catch((error: unknown) => {
-        // A final error means that the lease has ended, or that the cluster is too old.
+        // A final error means that the lease has ended.
         this.#isRefused = isFinal(error);
         this.#latest ??= value;
       })

@@ -8,9 +8,6 @@ import type { Turn } from "../workflow/host.js";
 // The rate at which even a busy node takes events.
 const EVENTS_PER_SECOND = 2_000;
 
-/** The feature level of pauses, versions, saves, appends and Stop. */
-export const LEVEL_PAUSES = 27;
-
 export interface Agent {
   id: number;
   incarnation: number;
@@ -38,8 +35,6 @@ export interface Grant {
   state?: Record<string, Stored>;
   /** The task's whole journal, unless the worker must read it. */
   journal?: JournalEntry[];
-  /** The cluster's feature level, from 27 on. */
-  feature_level?: number;
   /** Set by the worker if it has started this lease before, and so may have recorded steps. */
   isRepeat?: boolean;
 }

@@ -3,7 +3,6 @@
 import type { Client } from "../client.js";
 import { compareEvents } from "../events/comparison.js";
 import { checkProgress } from "../job.js";
-import { fairnessKeyIn } from "../labels.js";
 import { hasKind } from "../problems.js";
 import { waitAtMost } from "../time.js";
 import { ofTask } from "../trace.js";
@@ -79,7 +78,7 @@ async function replay(
     traceparent: ofTask(spec.trace, task.id, 0),
     signal: job.signal,
     labels: spec.labels ?? {},
-    fairnessKey: fairnessKeyIn(spec),
+    fairnessKey: spec.fairness_key,
     progress: checkProgress,
   };
   const lose = (reason: unknown) => job.abort(reason);
@@ -91,6 +90,7 @@ async function replay(
     trace: spec.trace,
     lose,
     turn,
+    failureMode: handlers.failureModeOf(spec),
     isCheck: true,
     onCheckedEvent: (place: number) => void places.push(place),
   };

@@ -1,8 +1,7 @@
 /** Sends the outcomes and journal writes of a worker's tasks, and merges concurrent ones. */
 
-import { Feature } from "../feature.js";
 import { type Item, Merger, type Outcome } from "../merger.js";
-import { fromProblem, hasKind, type Problem } from "../problems.js";
+import { fromProblem, type Problem } from "../problems.js";
 import { hasShape, type Shape } from "../shape.js";
 import { traceInBatch } from "../trace.js";
 import type { Request, Transport } from "../transport.js";
@@ -37,7 +36,6 @@ interface Receipts {
 
 export class Reports {
   readonly #merger: Merger<ReportItem, Written | void>;
-  readonly #writesInExchange = new Feature();
 
   constructor(
     private readonly http: Transport,
@@ -89,7 +87,11 @@ export class Reports {
     const results = items.filter(({ write }) => !write);
     const writes = items.filter(({ write }) => write);
     const events = writes.reduce((sum, { write }) => sum + (write?.events ?? 0), 0);
-    const receipts = await this.#post(results, writes, this.#settings(more, events));
+    const settings = this.#settings(more, events);
+    const receipts =
+      results.length > 0
+        ? await this.#exchange(results, writes, settings)
+        : await this.#writeAll(writes, settings);
 
     const byItem = new Map([...pairs(results, receipts.results), ...pairs(writes, receipts.writes)]);
     return items.map((item) => {
@@ -99,37 +101,18 @@ export class Reports {
     });
   }
 
-  async #post(results: ReportItem[], writes: Item[], more: Partial<Request>): Promise<Receipts> {
-    if (writes.length === 0) return this.#exchange(results, [], more);
-    if (results.length === 0) return this.#writeAll(writes, more);
-
-    if (this.#writesInExchange.isUsable) {
-      try {
-        return await this.#exchange(results, writes, more);
-      } catch (error) {
-        if (!hasKind(error, "invalid")) throw error;
-        this.#writesInExchange.onRefused();
-      }
-    }
-
-    // The items of a request that fails get no receipt, so only they are sent again.
-    const noReceipts = (): Receipts => ({});
-    const [reported, written] = await Promise.all([
-      this.#exchange(results, [], more).catch(noReceipts),
-      this.#writeAll(writes, more).catch(noReceipts),
-    ]);
-    return { results: reported.results, writes: written.writes };
-  }
-
   async #exchange(results: ReportItem[], writes: Item[], more: Partial<Request>): Promise<Receipts> {
     const agent = this.agent();
     if (!agent) return {};
 
     const effects = results.flatMap((item) => item.effects ?? []);
-    const fields = [`"incarnation":${agent.incarnation}`, '"max":0', `"results":${listOf(results)}`];
-    // Older nodes reject these fields even if they are empty.
-    if (effects.length > 0) fields.push(`"effects":[${effects.join()}]`);
-    if (writes.length > 0) fields.push(`"writes":${listOf(writes)}`);
+    const fields = [
+      `"incarnation":${agent.incarnation}`,
+      '"max":0',
+      `"results":${listOf(results)}`,
+      `"effects":[${effects.join()}]`,
+      `"writes":${listOf(writes)}`,
+    ];
 
     const path = `/v1/agents/${agent.id}/exchange`;
     const data = Buffer.from(`{${fields.join()}}`);

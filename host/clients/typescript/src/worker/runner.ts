@@ -2,7 +2,7 @@
 
 import { once } from "node:events";
 
-import { looseTimeLimit } from "../checks.js";
+import { timeLimit } from "../checks.js";
 import type { Client } from "../client.js";
 import { QuorateError } from "../errors.js";
 import type { WorkerOptions } from "../options.js";
@@ -11,7 +11,7 @@ import type { Profile } from "../routing.js";
 import { sleep } from "../time.js";
 import { Attempts } from "./attempts.js";
 import { Drain } from "./drain.js";
-import { Handlers, type Registered } from "./handlers.js";
+import { failureLists, Handlers, type Registered } from "./handlers.js";
 import { Link } from "./link.js";
 import { MetricsReporter, type MetricsSource } from "./metrics.js";
 import { Poller } from "./poller.js";
@@ -19,6 +19,10 @@ import { AGENT, type Agent, type Work } from "./protocol.js";
 import { Stalls } from "./stalls.js";
 import { containStrays } from "./strays.js";
 
+const DRAIN_TIMEOUT_MS = 600_000;
+// The time after which a drain first logs its progress, and the time between its further lines.
+const DRAIN_QUIET_MS = 1_000;
+const DRAIN_LOG_MS = 10_000;
 // The time between heartbeats.
 const BEAT_MS = 1_000;
 const POLL_WAIT_MS = 5_000;
@@ -27,7 +31,7 @@ const POLL_TIMEOUT_MS = 5_000;
 const LIMITED_POLL_WAIT_MS = 250;
 // A poll for nothing ends the worker's other polls. It is repeated, because it may overtake one.
 const PAUSING_POLL_WAIT_MS = 100;
-// A node of an earlier release ends no poll, so an idle worker waits only this long for that.
+// The longest time for which an idle worker waits for the end of its last poll.
 const LAST_POLL_MS = 1_000;
 // The time in which a task is handed over once the result for which a drain has waited is recorded.
 const HANDOVER_MS = 5_000;
@@ -60,10 +64,9 @@ export class Runner {
   readonly #done = new AbortController();
   // Whether the loop that asks for work still runs. A drain lets its last poll end.
   #isPolling = true;
+  #wasToldToStop = false;
   #aborting = false;
   #cancelledAt = -Infinity;
-  // Whether a node has refused `max_leases` and `max_calls` since the last poll that needed neither.
-  #lacksLimits = false;
   #agent?: Agent;
 
   constructor(
@@ -75,7 +78,7 @@ export class Runner {
     private readonly metrics: MetricsSource,
   ) {
     this.#slots = options.concurrency ?? 1;
-    const drainTimeoutMs = looseTimeLimit("drainTimeoutMs", options.drainTimeoutMs) ?? 25_000;
+    const drainTimeoutMs = timeLimit("drainTimeoutMs", options.drainTimeoutMs) ?? DRAIN_TIMEOUT_MS;
     this.#drain = new Drain(client.http, drainTimeoutMs, () => this.#agent);
     const stalls = new Stalls((ms) => this.#reportStall(ms));
     this.#link = new Link(client, stalls, options.logger ?? console, () => this.#agent);
@@ -97,12 +100,27 @@ export class Runner {
   }
 
   stop(): void {
-    this.#aborting = this.#stopping.signal.aborted;
+    this.#aborting = this.#wasToldToStop;
+    this.#wasToldToStop = true;
+    this.#beginDrain();
+  }
+
+  #beginDrain(): void {
     this.#drain.begin();
     this.#stopping.abort();
   }
 
-  async run(): Promise<void> {
+  /** Drains in favour of a newer worker. This does not count as a first `stop`. */
+  yield(reason: string): void {
+    if (this.#stopping.signal.aborted) return;
+
+    this.#link.warn(`the worker ${this.name} drains and stops, because ${reason}`);
+    this.#drain.onReplaced();
+    this.#beginDrain();
+  }
+
+  /** Registers once `predecessors` has resolved. */
+  async run(predecessors?: Promise<unknown>): Promise<void> {
     const done = this.#done;
     const stopContaining = containStrays();
     this.#beat(done.signal).catch(() => undefined);
@@ -110,7 +128,7 @@ export class Runner {
     reporter.run(() => this.#agent, done.signal).catch(() => undefined);
     try {
       const { signal } = this.#stopping;
-      const polling = this.#poll(signal)
+      const polling = this.#poll(signal, predecessors)
         .catch((error: unknown) => {
           if (!signal.aborted) throw error;
         })
@@ -134,8 +152,27 @@ export class Runner {
     this.#pollForNothing(this.#done.signal, onPaused).catch(() => undefined);
 
     const mayGetWork = () => this.#isPolling && performance.now() < pollDeadline;
-    while (!this.#aborting && this.#drain.leftMs > 0 && (this.busy || mayGetWork())) await sleep(20);
+    let logAt = performance.now() + DRAIN_QUIET_MS;
+    while (!this.#aborting && this.#drain.leftMs > 0 && (this.busy || mayGetWork())) {
+      if (this.busy && performance.now() >= logAt) {
+        this.#logDrain();
+        logAt = performance.now() + DRAIN_LOG_MS;
+      }
+      await sleep(20);
+    }
+
     if (!this.#aborting && this.#hasWaitingResult) await this.#awaitResults();
+  }
+
+  #logDrain(): void {
+    const { leftMs } = this.#drain;
+    const limit = leftMs < Infinity ? ` for up to ${Math.ceil(leftMs / 1_000)} s` : "";
+    this.#link.warn(`draining: waiting${limit} for ${this.#jobIds()}; a second signal stops at once`);
+  }
+
+  #jobIds(): string {
+    const ids = [...this.#jobs.values()].map(({ id }) => id);
+    return ids.slice(0, 16).join(", ") + (ids.length > 16 ? " and others" : "");
   }
 
   /** Outlasts the drain timeout, because a step whose result is dropped would run again. */
@@ -161,8 +198,10 @@ export class Runner {
       .catch((error: unknown) => this.#link.warn(`cannot deregister: ${describe(error)}`));
   }
 
-  async #poll(signal: AbortSignal): Promise<never> {
+  async #poll(signal: AbortSignal, predecessors?: Promise<unknown>): Promise<void> {
     const link = this.#link;
+    if (predecessors) await predecessors;
+
     for (let pause = BEAT_MS / 4; ; pause = Math.min(pause * 2, REGISTER_PAUSE_MAX_MS)) {
       const agent = await link.persist("register", signal, () => this.#register(signal));
       this.#agent = agent;
@@ -174,11 +213,29 @@ export class Runner {
         }
       } catch (error) {
         if (!hasEnded(error)) throw error;
-        link.warn(`registering again: ${describe(error)}`);
         this.#agent = undefined;
+        // The cluster has already taken the leases back.
         this.#cancelAll(error);
+
+        if (await this.#wasReplaced(agent, signal)) {
+          return this.yield("a newer registration has its name; give each replica its own");
+        }
+        link.warn(`registering again: ${describe(error)}`);
       }
       await sleep(pause, signal);
+    }
+  }
+
+  /** A registration also ends when an operator or the cluster retires it. */
+  async #wasReplaced({ id, incarnation }: Agent, signal: AbortSignal): Promise<boolean> {
+    const request = { method: "GET", path: `/v1/agents/${id}`, signal, shape: AGENT };
+    const read = () => this.#link.client.http.json<Agent>(request);
+    try {
+      const current = await this.#link.persist("read the registration", signal, read);
+      return current.incarnation > incarnation;
+    } catch {
+      signal.throwIfAborted();
+      return false;
     }
   }
 
@@ -197,22 +254,10 @@ export class Runner {
     const { queues, swarms, calls = true, standbyFor: standby_for, version } = this.options;
     const [name, slots, capabilities] = [this.name, this.#slots, [...this.handlers.keys()]];
     const body = { name, slots, capabilities, queues, swarms, calls, standby_for, ...this.profile };
-    const pausing = capabilities.filter((capability) => this.handlers.get(capability)?.pauses);
-    // Older nodes reject these fields even if they are empty.
-    const newer = { version, pausing: pausing.length > 0 ? pausing : undefined };
+    const runs = { version, ...failureLists(this.handlers) };
 
     const request = { query: this.#link.client.http.scope(), once: true, signal, shape: AGENT };
-    try {
-      return await this.#link.ask("/v1/agents", { ...body, ...newer }, request);
-    } catch (error) {
-      // A node of an earlier release has no error code for an unknown field.
-      const namesNewer = /unknown field .(version|pausing)/.test(describe(error));
-      if (!(hasKind(error, "invalid") && namesNewer)) throw error;
-
-      const advice = "upgrade the cluster, or leave them out";
-      const message = `\`version\` and \`onFailure: "pause"\` need feature level 27; ${advice}`;
-      throw new QuorateError(message, "unsupported", 501);
-    }
+    return this.#link.ask<Agent>("/v1/agents", { ...body, ...runs }, request).catch(explainOldNode);
   }
 
   /** Polls for as much work as there are free slots, or for none while the worker drains. */
@@ -222,23 +267,19 @@ export class Runner {
     const isLimited = () => isDraining || (taskSlots.limit ?? callSlots.limit) !== undefined;
     const isRecent = performance.now() - this.#cancelledAt < CANCEL_GRACE_MS;
     if (isRecent && isLimited()) await sleep(CANCEL_GRACE_MS, signal);
-    this.#lacksLimits &&= isLimited();
 
-    const all = Math.min(this.#slots, EXCHANGE_ITEMS_MAX);
+    const max = Math.min(this.#slots, EXCHANGE_ITEMS_MAX);
     const [max_leases, max_calls] = [taskSlots, callSlots].map(({ limit }) =>
-      isDraining ? 0 : limit && Math.min(limit, all),
+      isDraining ? 0 : limit && Math.min(limit, max),
     );
-    const sendsLimits = isLimited() && !this.#lacksLimits;
-    const max = sendsLimits ? all : Math.min(max_leases ?? all, max_calls ?? all);
-    // An exchange that asks for nothing is a heartbeat, and would renew a lease that was given up.
-    if (max === 0) return sleep(LIMITED_POLL_WAIT_MS, signal);
 
     let waitMs = isLimited() && !isDraining ? LIMITED_POLL_WAIT_MS : POLL_WAIT_MS;
     if (isDraining && this.#isPolling) waitMs = PAUSING_POLL_WAIT_MS;
     const body = {
       incarnation,
       max,
-      ...(sendsLimits && { max_leases, max_calls }),
+      max_leases,
+      max_calls,
       wait_ms: waitMs,
       holding: [...this.#leases.values()],
       running: [...this.#calls.keys()].slice(0, EXCHANGE_ITEMS_MAX),
@@ -251,12 +292,7 @@ export class Runner {
       // Jobs that start after the end of a drain would outlive the worker.
       if (!this.#done.signal.aborted) this.#accept(work);
     };
-    try {
-      await this.#poller.poll(request, body, accept, { mayPush: !isLimited() });
-    } catch (error) {
-      if (!(sendsLimits && hasKind(error, "invalid"))) throw error;
-      this.#lacksLimits = true;
-    }
+    await this.#poller.poll(request, body, accept, { mayPush: !isLimited() });
   }
 
   /** Shows that the worker is alive while it runs calls, even if no poll is open. */
@@ -337,8 +373,7 @@ export class Runner {
   #reportStall(ms: number): boolean {
     const jobs = [...this.#jobs.values()];
     if (!jobs.some(({ termMs }) => ms >= termMs / 3)) return ms >= DEFAULT_TERM_MS / 3;
-    const ids = jobs.map(({ id }) => id);
-    const running = ids.slice(0, 16).join(", ") + (ids.length > 16 ? " and others" : "");
+    const running = this.#jobIds();
     this.#link.warn(
       `the event loop was blocked for ${(ms / 1_000).toFixed(1)} s while running ${running}, so ` +
         "this worker could renew no lease; move blocking work to a worker thread, or raise the " +
@@ -346,6 +381,16 @@ export class Runner {
     );
     return true;
   }
+}
+
+/** A node of release 0.1.0 only says that it does not know a field. */
+function explainOldNode(error: unknown): never {
+  if (!hasKind(error, "invalid") || !error.message.includes("unknown field `failing`")) throw error;
+  throw new QuorateError(
+    "this worker needs feature level 28; upgrade the nodes, and then raise the cluster's level",
+    "invalid",
+    error.status,
+  );
 }
 
 /** Keeps as many of the latest leases as one exchange can deliver. */

@@ -17,14 +17,17 @@ import { Payload } from "../values.js";
  */
 export interface Workflow {
   /**
-   * Runs `body` unless the journal has its result, and returns that result as decoded from JSON.
-   * So a `Date` comes back as a string, whatever the type says, unless the step has a `schema`.
+   * Runs `body` unless the journal has its result, and returns an equal copy of that result, also of
+   * a `Date` or a `Map`. An instance of a class with methods cannot be stored without a `schema`.
    * Throws `StepFailedError` if `body` still throws after its retries.
    */
   step<T>(name: string, body: () => T, options?: StepOptions): Promise<Awaited<T>>;
   /** An idempotency key for the side effect of the step `name`. It is the same in every attempt. */
   key(name: string): string;
-  /** Starts a child task with the next step or wait, or when the handler ends. */
+  /**
+   * Starts a child task with the next step or wait, or when the handler ends. If the handler returns
+   * without having awaited a child that is not `detached`, the task waits for that child.
+   */
   spawn(
     name: string,
     capability: string | readonly string[],
@@ -54,7 +57,7 @@ type Abortable = { timeoutMs: number } | { interruptible: true };
 
 /** A job with all its workflow methods. */
 export interface TaskJob extends WorkflowJob {
-  /** Whether a graceful cancel has interrupted the handler, so that it should only compensate. */
+  /** Whether a cancel has interrupted the handler, so that it should only compensate. */
   readonly cancelling: boolean;
   /** The input, validated and converted. A mismatch is a `PermanentError` that names the field. */
   parse<T>(schema: Schema<T>): T;
@@ -64,7 +67,7 @@ export interface TaskJob extends WorkflowJob {
    */
   patched(name: string): Promise<boolean>;
 
-  /** The recorded JSON goes through `schema`, in which `z.coerce.date()` restores a `Date`. */
+  /** `schema` checks and converts the result. The fields that it does not know are kept. */
   step<T>(
     name: string,
     body: (signal: AbortSignal) => unknown,
@@ -180,7 +183,7 @@ export class ChildFailedError extends PermanentError {
   }
 }
 
-/** The task is being stopped, or cancelled with a grace period. Compensate, and throw this again. */
+/** The task is being cancelled or stopped. Compensate, and throw this again. */
 export class CancelledError extends PermanentError {
   static {
     identify(this, "CancelledError");

@@ -36,7 +36,7 @@ export class JournalCache {
       // A retry of the task removes such entries, and reads do not show removals.
       if (entry.kind === "cancel" || (entry.task && entry.error !== undefined)) return;
       const { text, base64 } = (entry.value ?? {}) as { text?: string; base64?: string };
-      bytes += ENTRY_OVERHEAD_BYTES + (text ?? base64 ?? "").length;
+      bytes += ENTRY_OVERHEAD_BYTES + (text ?? base64 ?? "").length + (entry.types?.length ?? 0);
       const isLasting = entry.settled !== undefined && !entry.name.startsWith("$");
       if (isLasting && entry.seq > (anchor?.seq ?? 0)) anchor = entry;
     }

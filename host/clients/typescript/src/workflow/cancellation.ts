@@ -6,19 +6,20 @@ import { fromInline, hasText, type Inline, type Stored } from "../values.js";
 import { CancelledError } from "./api.js";
 import { note } from "./history.js";
 import { CANCEL, INTERRUPTED, type Journal } from "./journal.js";
-import { ABORTED, DOUBT } from "./notes.js";
+import { ABORTED, DOUBT, LAST_WAIT } from "./notes.js";
 import type { Operation, Wait } from "./operation.js";
 
 export class Cancellation {
   hasInterrupted = false;
   /** Until then, running steps delay the interruption. */
   stepsDeadline = 0;
+  /** That of an earlier attempt's interruption. */
+  recordedSeq?: number;
   #request?: JournalEntry;
   #checked = performance.now();
   // The entry at which the handler was interrupted, in this or an earlier attempt.
   #place?: string;
-  #recordedSeq?: number;
-  // Earlier releases interrupted one branch, at `#place` and nowhere else.
+  // A stored journal may record the interruption of one branch, at `#place` and nowhere else.
   #isSingle = false;
   #inDoubt: string[] = [];
   // For each aborted step, its events as a JSON array.
@@ -46,7 +47,7 @@ export class Cancellation {
     if (recorded && this.#place === undefined) {
       const text = Buffer.from(fromInline(recorded.value as Inline)).toString();
       this.#place = String(JSON.parse(text));
-      this.#recordedSeq = recorded.seq;
+      this.recordedSeq = recorded.seq;
       this.#isSingle = !text.endsWith("\n");
     }
   }
@@ -56,6 +57,15 @@ export class Cancellation {
     return this.#request !== undefined && !this.hasInterrupted && !this.#isSingle;
   }
 
+  get isRequested(): boolean {
+    return this.#request !== undefined;
+  }
+
+  /** Whether the request is a session's Stop, after which no failure is retried. */
+  get isStop(): boolean {
+    return hasText(this.#request?.value, "stop");
+  }
+
   /** The `seq` of the request, which an interruption counts as in the order of delivery. */
   get seq(): number {
     return this.#request?.seq ?? 0;
@@ -63,11 +73,11 @@ export class Cancellation {
 
   /** Whether an outcome came too late to be delivered before the interruption. */
   isLate({ kind, entry }: Operation): boolean {
-    const limit = kind === "step" ? this.#recordedSeq : this.#request?.seq;
+    const limit = kind === "step" ? this.recordedSeq : this.#request?.seq;
     return this.isPending && (entry?.seq ?? 0) > (limit ?? Infinity);
   }
 
-  /** Whether a worker of an earlier release interrupted this wait, which this attempt repeats. */
+  /** Whether a stored journal has the interruption of this wait alone, which this attempt replays. */
   interruptsAlone(wait: Wait): boolean {
     const isDue = this.#request && this.#isSingle && !this.hasInterrupted;
     if (!isDue || !wait.operations.some(({ name }) => name === this.#place)) return false;
@@ -93,7 +103,7 @@ export class Cancellation {
   }
 
   /** Notes that these waits are being interrupted. A replay takes `inDoubt` from the notes. */
-  interrupt(waits: readonly Wait[], inDoubt: readonly string[]): void {
+  interrupt(waits: readonly Wait[], inDoubt: readonly string[], lastWait?: string): void {
     this.hasInterrupted = true;
     const isReplay = this.#place !== undefined;
     const doubted = new Set([...this.#noted(DOUBT), ...(isReplay ? [] : inDoubt)]);
@@ -101,11 +111,12 @@ export class Cancellation {
     if (isReplay) return;
 
     for (const step of this.#inDoubt) this.journal.add(note(DOUBT + step, true));
+    if (lastWait !== undefined) this.journal.add(note(LAST_WAIT + lastWait, true));
 
     const operations = waits.flatMap((wait) => wait.operations);
     const unmet = operations.find((one) => one.state !== "settled" || this.isLate(one));
     this.#place = (unmet ?? operations[0])?.name ?? "";
-    // The newline says that every branch was interrupted. Older workers ignore it.
+    // The newline says that every branch was interrupted.
     const data = Buffer.from(`${JSON.stringify(this.#place)}\n`);
     this.journal.add({ name: INTERRUPTED, kind: "step", data });
   }

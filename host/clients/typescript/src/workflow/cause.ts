@@ -16,6 +16,8 @@ type ErrorClass = new (message: string, kind: never) => Error;
 // With the message, the fields stay below the API's limit of 16 KiB.
 const FIELDS_BYTES_MAX = 8 << 10;
 const MESSAGE_BYTES_MAX = 1 << 10;
+// A secret that crosses a later cut of the message must still be whole when the node looks for it.
+const SEARCHED_BYTES_MAX = 16 << 10;
 // The journal names a class, but only these are ever constructed. Each precedes its base class.
 const CLASSES: ErrorClass[] = [
   errors.ConflictError,
@@ -33,13 +35,23 @@ const CLASSES: ErrorClass[] = [
   URIError,
 ];
 
-// These are recorded under their base class, which workers of every release know.
-const SUBCLASSES = [errors.SubmitManyError, CancelledError, ChildFailedError];
+// A journal has these under their base class, with their own name as the `class`.
+const SUBCLASSES = [
+  errors.LockLostError,
+  errors.OutputRestartedError,
+  errors.SubmitManyError,
+  CancelledError,
+  ChildFailedError,
+];
 
 export type Facts = Record<string, unknown>;
 
 /** `after` is the journal's `seq` when the step failed, which orders the failure in a replay. */
-export function describeCause(thrown: unknown, after: number): string {
+export function describeCause(
+  thrown: unknown,
+  after: number,
+  messageBytesMax = MESSAGE_BYTES_MAX,
+): string {
   try {
     if (typeof thrown !== "object" || thrown === null) {
       return JSON.stringify({ after, ...plainFields({ thrown }) });
@@ -50,7 +62,7 @@ export function describeCause(thrown: unknown, after: number): string {
     }
 
     const type = clip(String(thrown.name), 256);
-    const message = clip(String(thrown.message), MESSAGE_BYTES_MAX);
+    const message = clip(String(thrown.message), messageBytesMax);
     const className = clip(thrown.constructor.name, 256);
     const base = CLASSES.find((Class) => thrown instanceof Class)?.name;
     const ends_run = thrown instanceof errors.PermanentError ? endsRun(thrown) : undefined;
@@ -59,6 +71,23 @@ export function describeCause(thrown: unknown, after: number): string {
     // Any access to a thrown value can throw, for example through a getter.
     return JSON.stringify({ after });
   }
+}
+
+/** A sandbox sets `apply`, which returns a cause as the journal will have it: without secrets. */
+export const redaction: { apply?(cause: string): Promise<string> } = {};
+
+/** If a thrown value has a secret of a hosted worker, returns the copy that a replay will get. */
+export async function withoutSecrets(thrown: unknown): Promise<unknown> {
+  const described = describeCause(thrown, 0, SEARCHED_BYTES_MAX);
+  // The request fails only once the attempt is over, when the journal takes no further writes.
+  const redacted = await redaction.apply?.(described).catch(() => undefined);
+  if (redacted === undefined || redacted === described) return thrown;
+
+  const copy = restoreCause(JSON.parse(redacted) as Facts);
+  if (thrown instanceof Error && copy instanceof Error) {
+    copy.stack = thrown.stack?.replace(thrown.message, () => copy.message);
+  }
+  return copy;
 }
 
 function plainFields(thrown: object): Facts {
@@ -94,7 +123,7 @@ function baseOf({ base, ends_run, fields }: Facts): ErrorClass {
   const named = CLASSES.find(({ name }) => name === base);
   if (named || typeof base !== "string") return named ?? Error;
 
-  // An earlier release recorded whatever name a bundler had given to one of this library's classes.
+  // A stored cause may have whatever name a bundler had given to one of this library's classes.
   const { kind, name } = Object(fields) as Facts;
   if (typeof kind !== "string") return name === undefined ? Error : errors.PermanentError;
   return kind === "dead-letter" || kind === "cancelled" ? errors.TaskFailedError : classOf(kind);

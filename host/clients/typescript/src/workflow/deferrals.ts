@@ -8,9 +8,6 @@ export class BlobUnavailable extends RetryLater {}
 /** A node has refused a write with 429 or 507. The `reason` is the node's. */
 export class NoSpace extends RetryLater {}
 
-/** Pauses a run even without `onFailure`. A cluster that cannot pause it defers it instead. */
-export class MustPause extends RetryLater {}
-
 /** Gives a task back without a delay, which counts against none of its limits. */
 export class HandedOver extends RetryLater {
   constructor() {

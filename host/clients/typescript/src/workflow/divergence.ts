@@ -2,20 +2,15 @@
 
 import type { JournalEntry } from "../records.js";
 import { summaryOf } from "../summary.js";
-import { MustPause } from "./deferrals.js";
 import { History } from "./history.js";
 import type { HeldLease } from "./host.js";
-import { CANCEL, type Journal } from "./journal.js";
+import type { Journal } from "./journal.js";
 import type { NativeEvents } from "./native-events.js";
 
 // The time that a branch which is busy outside a step gets to ask for a recorded entry, before that
 // counts as a divergence. A wrong verdict costs more if it stops the task.
 const DOUBT_MS = 100;
 export const DOUBT_STRICT_MS = 1_000;
-// The time for which a divergence defers a task that is being cancelled.
-const DEFER_MS = 2_000;
-// The same for a skipped signal, if the cluster cannot pause the task.
-const DEFER_SKIPPED_MS = 30_000;
 
 /** A checked replay has reached the end of the journal without diverging. */
 export class Replayed extends Error {
@@ -45,7 +40,7 @@ export class DivergenceCheck {
 
   /** What earlier attempts have recorded. A replay must load the journal before it reads this. */
   get history(): History {
-    return (this.#history ??= new History(this.journal.entries));
+    return (this.#history ??= new History(this.lease.task, this.journal.entries));
   }
 
   /** Returns whether a quiet handler may begin `next`, or without one, suspend. */
@@ -56,15 +51,29 @@ export class DivergenceCheck {
     if (!this.#passesMarks(next)) return false;
 
     if (this.lease.isCheck) {
-      const mayGoOn = history.ahead && listener.holdsFor(DOUBT_STRICT_MS);
+      const mayGoOn = history.hasSkipped(true) && listener.holdsFor(DOUBT_STRICT_MS);
       if (!mayGoOn) this.endCheck(next);
       return false;
     }
 
     if (next === undefined || this.#hasChecked) return true;
-    if (history.skipped === undefined && !this.#skippedWait(next)) return true;
+    if (!history.hasSkipped(this.#countsWaits)) return true;
     const doubtMs = this.lease.isStrict ? DOUBT_STRICT_MS : DOUBT_MS;
     return !listener.holdsFor(doubtMs) && this.#passesSkipped(next);
+  }
+
+  /**
+   * A handler that is behind its journal may not have reached the code that compensates.
+   * `recordedSeq` is that of an earlier attempt's interruption.
+   */
+  mayInterrupt(recordedSeq: number | undefined): boolean {
+    if (!this.lease.isStrict) return true;
+    const divergence = this.history.divergence("meet its cancel", this.#countsWaits, recordedSeq);
+    if (!divergence) return true;
+
+    const delayMs = this.history.timerHoldMs ?? DOUBT_STRICT_MS;
+    if (!this.listener.holdsFor(delayMs)) this.listener.stop(divergence);
+    return false;
   }
 
   /** Returns whether a handler that has ended may still begin `next`, or without one, succeed. */
@@ -79,10 +88,8 @@ export class DivergenceCheck {
     this.listener.stop(this.history.verdict(next, thrown) ?? new Replayed(entries));
   }
 
-  /** Failing a cancelled task would skip its compensation, which other code may yet run. */
-  #stop(divergence: Error): void {
-    const defers = this.journal.entries.has(CANCEL) && !this.lease.isCheck;
-    this.listener.stop(defers ? new MustPause(DEFER_MS, divergence.message) : divergence);
+  get #countsWaits(): boolean {
+    return this.lease.isStrict === true && this.history.canCheckWaits;
   }
 
   #passesMarks(next: string | undefined): boolean {
@@ -91,33 +98,19 @@ export class DivergenceCheck {
 
     // Work that also follows events outside the journal may only have changed its order.
     if (this.native.hasBegunWork) history.forgetMarks();
-    else this.#stop(history.missedTimer(next));
+    else this.listener.stop(history.missedTimer(next));
     return this.native.hasBegunWork;
-  }
-
-  #skippedWait(next: string | undefined): Error | undefined {
-    const { isStrict, pauses = false } = this.lease;
-    return isStrict ? this.history.skippedWait(next, pauses) : undefined;
-  }
-
-  /** Pauses even without `onFailure`, because the sender of a dead letter would send it again. */
-  #passesWaits(next: string | undefined): boolean {
-    const skipped = this.#skippedWait(next);
-    if (!skipped) return true;
-
-    const delayMs = this.journal.entries.has(CANCEL) ? DEFER_MS : DEFER_SKIPPED_MS;
-    this.listener.stop(new MustPause(delayMs, skipped.message));
-    return false;
   }
 
   #passesSkipped(next: string | undefined): boolean {
     if (this.#hasChecked) return true;
     this.#hasChecked = true;
 
-    const divergence = this.history.divergence(next);
-    if (!divergence) return this.#passesWaits(next);
+    const action = next === undefined ? "end" : `begin "${next}"`;
+    const divergence = this.history.divergence(action, this.#countsWaits);
+    if (!divergence) return true;
     if (this.lease.isStrict) {
-      this.#stop(divergence);
+      this.listener.stop(divergence);
       return false;
     }
 

@@ -1,6 +1,5 @@
 /** The part of the replay engine that all attempts of a worker share. */
 
-import { Feature } from "../feature.js";
 import { type Log, persist } from "../persist.js";
 import type { Stored } from "../values.js";
 import { BackPressure, throwIfNoSpace } from "./back-pressure.js";
@@ -10,8 +9,6 @@ import type { Host } from "./host.js";
 export class Engine {
   readonly journals = new JournalCache();
   readonly backPressure = new BackPressure();
-  /** A cluster below feature level 26 refuses notes in journals. */
-  readonly notes = new Feature();
 
   constructor(
     readonly host: Host,

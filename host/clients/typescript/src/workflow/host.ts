@@ -7,6 +7,7 @@
 
 import type { JournalEntry } from "../records.js";
 import type { Stored } from "../values.js";
+import type { FailureMode } from "./failure-mode.js";
 
 /**
  * The engine's requests to the cluster. Bodies and responses have the fields of the HTTP API.
@@ -53,10 +54,11 @@ export interface HeldLease {
   runTimeoutMs?: number;
   isStrict?: boolean;
   stepRetries?: number;
-  /** Whether the cluster supports pauses, versions, saves, appends and Stop. */
-  hasLevel27?: boolean;
-  /** Whether the handler has `onFailure: "pause"`, and the cluster supports that. */
-  pauses?: boolean;
+  failureMode: FailureMode;
+  /** Gets what each failed try of a step has thrown. */
+  onStepFailed?(step: string, thrown: unknown): void;
+  /** Whether a step's function can block everything that would note that it is running. */
+  notesFirstStep?: boolean;
   version?: string;
   /** Whether the attempt ends where it would write or wait. */
   isCheck?: boolean;
@@ -81,8 +83,8 @@ export interface StateQuery {
 export interface StateWrite {
   /** `null` deletes its key. */
   state: Record<string, Stored | null>;
-  /** For each list, a JSON array of all items that the turn has added to it. */
-  append?: Record<string, Stored>;
+  /** For each list, a JSON array of the items that the turn has added to it. */
+  append: Record<string, Stored>;
 }
 
 export interface JournalPage {

@@ -9,14 +9,14 @@ import { libraryError } from "../permanence.js";
 import { throwSizeLimitAsFinal } from "../persist.js";
 import { describe, hasEnded, hasKind } from "../problems.js";
 import type { EntryKind, JournalEntry } from "../records.js";
-import { sleep, waitAtMost } from "../time.js";
+import { sleep } from "../time.js";
 import type { Stored } from "../values.js";
 import { throwIfNoSpace } from "./back-pressure.js";
 import type { Cached } from "./cache.js";
 import { NoSpace } from "./deferrals.js";
 import type { Engine } from "./engine.js";
 import type { HeldLease, Suspension, Written } from "./host.js";
-import { FAILED, isIndispensable, SAVE } from "./notes.js";
+import { RUNNING, SAVE } from "./notes.js";
 
 // The API's limit on a write.
 const BATCH_ENTRIES_MAX = 1_024;
@@ -26,8 +26,6 @@ const BATCH_BYTES_MAX = 450 << 10;
 const FETCHES_MAX = 8;
 // After this time without a refusal, the cluster counts as gone, so that a stop can end.
 const SILENCE_MS_MAX = 60_000;
-// The longest time for which the note of a step's failure delays the report of its attempt.
-const FAILURE_NOTE_MS = 2_000;
 
 export const CANCEL = "$cancel";
 export const INTERRUPTED = "$interrupted";
@@ -48,8 +46,6 @@ export interface Addition {
   data?: Uint8Array;
   /** The journal's `seq` when the step began, or when the addition was made. */
   beganAfter?: number;
-  /** Whether the attempt cannot do without this note. */
-  isRequired?: boolean;
   /** Set if the node has refused a save, which leaves the journal usable. */
   refusal?: Error;
 }
@@ -93,6 +89,8 @@ export class Journal {
   #skipsTasks = false;
   // The latest time at which a request has found no space since the last commit.
   #refusedAt = -Infinity;
+  // Whether the attempt has failed, so that no write is worth a wait for space.
+  #isLastWrite = false;
   #request?: Promise<void>;
   #failure?: { error: unknown };
 
@@ -144,11 +142,12 @@ export class Journal {
     while (this.#committed < position) await this.#send(() => this.#write());
   }
 
-  /** Tries to write a `$failed/` note alone, because a failed attempt's events are not stored. */
-  async reportFailure({ name, fields }: Addition): Promise<void> {
-    const write = { after: this.seq, entries: [{ name, ...fields }] };
-    const written = this.engine.host.writeJournal(this.lease, write, this.signal);
-    await waitAtMost(FAILURE_NOTE_MS, written.catch(() => undefined));
+  /** Tries to store the notes of a failed attempt, and its events from outside steps. */
+  async storeLast(notes: readonly Addition[]): Promise<void> {
+    this.#isLastWrite = true;
+    for (const note of notes) this.add(note);
+    // The attempt's own error says more than a failure to write.
+    await this.storeAll().catch(() => undefined);
   }
 
   /** Calls `onCancelling` while the task is being cancelled, until the result is called. */
@@ -300,7 +299,7 @@ export class Journal {
       await backPressure.briefly(this.signal, () => this.#tryWrite(suspension).catch(noteRefusal));
       this.#refusedAt = -Infinity;
     } catch (error) {
-      if (!(error instanceof NoSpace)) throw error;
+      if (!(error instanceof NoSpace) || this.#isLastWrite) throw error;
       await this.#onNoSpace(error, suspension !== undefined);
     } finally {
       backPressure.writers.delete(this);
@@ -335,11 +334,10 @@ export class Journal {
     const suspend = hasAll ? suspension : undefined;
     if (suspend) await this.lease.flush?.();
 
-    const isRequired = this.#queue.slice(0, taken).some((addition) => addition.isRequired);
     const isEmpty = !suspend && batch.entries.length + batch.handled.length + outside.length === 0;
     let page: Written | undefined;
     try {
-      if (!isEmpty) page = await this.#post({ ...batch, suspend }, isRequired);
+      if (!isEmpty) page = await this.#post({ ...batch, suspend });
     } catch (error) {
       return this.#dropRefusedSave(error, batch, taken);
     }
@@ -368,46 +366,16 @@ export class Journal {
     this.#committed++;
   }
 
-  /** A cluster below feature level 26 refuses notes, so it gets the write without them. */
-  async #post(write: Batch & { suspend?: Suspension }, isRequired: boolean): Promise<Written> {
-    const { host, notes } = this.engine;
-    // Older nodes reject this field even if it is empty.
-    const events = write.events.length > 0 ? write.events.map(encodeEvent) : undefined;
-    const post = (entries: object[]) => {
-      const body = { ...write, entries, events };
-      return this.#persist("write the journal", () => {
-        const written = host.writeJournal(this.lease, body, this.signal).catch(throwIfNoSpace);
-        // Neither a step's events nor a save can be split to fit a proxy's limit.
-        return events || write.entries.some(isSave) ? written.catch(throwSizeLimitAsFinal) : written;
-      });
-    };
-    const mustHaveNotes = write.entries.some(({ name }) => isIndispensable(String(name)));
-    if (mustHaveNotes || !write.entries.some(needsNotes)) return post(write.entries);
+  #post(write: Batch & { suspend?: Suspension }): Promise<Written> {
+    const { host } = this.engine;
+    const body = { ...write, events: write.events.map(encodeEvent) };
+    // Neither a step's events nor a save can be split to fit a proxy's limit.
+    const isIndivisible = write.events.length > 0 || write.entries.some(isSave);
 
-    if (notes.isUsable || isRequired) {
-      try {
-        return await post(write.entries);
-      } catch (error) {
-        const isOld = hasKind(error, "invalid") || (error as QuorateError).code === "needs-upgrade";
-        if (!isOld) throw error;
-
-        // The refusal of a `$failed/` note says nothing about the older notes.
-        const older = write.entries.filter(({ name }) => !String(name).startsWith(FAILED));
-        if (older.length < write.entries.length) {
-          return this.#post({ ...write, entries: older }, isRequired);
-        }
-
-        const detail = `\`job.patched\` needs feature level 26: ${describe(error)}`;
-        if (isRequired) throw new QuorateError(detail, "unsupported", 501);
-      }
-    }
-
-    const own = write.entries.filter(({ name }) => !isNote(name));
-    const written = await post(
-      own.map((entry) => ({ ...entry, began_after: undefined, cause: undefined })),
-    );
-    notes.onRefused();
-    return written;
+    return this.#persist("write the journal", () => {
+      const written = host.writeJournal(this.lease, body, this.signal).catch(throwIfNoSpace);
+      return isIndivisible ? written.catch(throwSizeLimitAsFinal) : written;
+    });
   }
 
   /** Encodes the first `taken` additions, without those that the journal has. */
@@ -440,7 +408,7 @@ export class Journal {
       if (kind === "handled") {
         batch.handled.push(name);
         bytes += Buffer.byteLength(JSON.stringify(name));
-      } else if (!this.entry(name, kind) || name.startsWith("$running/") || isSave(addition)) {
+      } else if (!this.entry(name, kind) || name.startsWith(RUNNING) || isSave(addition)) {
         const stored = data && (await this.#store(data));
         const entry = encodeEntry(addition, stored);
         this.#noteStart(addition, entry, batch);
@@ -484,14 +452,6 @@ function isSave({ name }: { name?: unknown }): boolean {
 
 function isStepOutcome({ name, kind, isSend }: Addition): boolean {
   return kind === "step" && !isSend && !name.startsWith("$");
-}
-
-function isNote(name: unknown): boolean {
-  return String(name).startsWith("$") && name !== INTERRUPTED;
-}
-
-function needsNotes(entry: Record<string, unknown>): boolean {
-  return isNote(entry.name) || "began_after" in entry || "cause" in entry;
 }
 
 function encodeEntry(

@@ -31,8 +31,7 @@ export class NativeEvents {
   }
 
   onAsked(operation: Operation, isBesideWaits: boolean): void {
-    const hasEntry = operation.kind !== "patch" && operation.kind !== "dependency";
-    if (!hasEntry || this.#isReacting || !isBesideWaits) return;
+    if (!operation.isWork || this.#isReacting || !isBesideWaits) return;
 
     const since = Math.max(this.#started, this.#deliveredAt - EARLIER_MS_MAX);
     this.#marked.set(operation, performance.now() - since);

@@ -1,12 +1,12 @@
-/** The names of the notes that need feature level 27. */
+/** The names of notes, and the prefixes of those that are about an entry. */
 
 export const ABORTED = "$aborted/";
 export const DOUBT = "$doubt/";
 export const EVENTS = "$events/";
 export const FAILED = "$failed/";
+export const LAST_WAIT = "$last-wait/";
+export const OVERDUE = "$overdue";
+export const RUNNING = "$running/";
 export const SAVE = "$save/";
-
-/** Whether a write that was refused must not be repeated without this entry. */
-export function isIndispensable(name: string): boolean {
-  return [ABORTED, DOUBT, EVENTS, SAVE].some((prefix) => name.startsWith(prefix));
-}
+export const TRIED = "$tried/";
+export const UPGRADED = "$upgraded";

@@ -1,8 +1,10 @@
 /** What a handler has asked for, and the branches that wait for it. */
 
 import type { StepEvents } from "../events/emitter.js";
+import type { Holder } from "../held.js";
 import { makeFinal } from "../permanence.js";
 import type { EntryKind, JournalEntry } from "../records.js";
+import type { Schema } from "../schema.js";
 import { hasText } from "../values.js";
 import { ChildFailedError, StepFailedError } from "./api.js";
 import { factsOf, restoreCause } from "./cause.js";
@@ -35,16 +37,24 @@ export interface StepPlan {
   body: (...signal: AbortSignal[]) => unknown;
   /** Runs `action` as part of a try, in the asynchronous context of the call of `step`. */
   inTry: (events: StepEvents, action: () => unknown) => unknown;
+  /** The handler's locks, which gain any that the step returns without releasing. */
+  handler: Holder;
   isInterruptible: boolean;
   retries: number;
   backoffMs: number;
   timeoutMs?: number;
-  decode: (data: Uint8Array) => unknown;
+  schema?: Schema;
 }
 
 export class Operation {
   state: State = "new";
+  /** Whether any branch has got its outcome. */
+  wasDelivered = false;
   readonly waits = new Set<Wait>();
+  /** The promises of the waits that have included it, until one of them is awaited. */
+  readonly promises: OutcomePromise<unknown>[] = [];
+  /** Whether a branch was still waiting for this step when the handler returned. */
+  isLeftBehind = false;
   /** The note that something outside the journal began it, which is written with its entry. */
   mark?: Addition;
   /** For a sleep or a timeout, the latest time at which it is due, by `performance.now`. */
@@ -79,7 +89,17 @@ export class Operation {
   }
 
   get isWanted(): boolean {
-    return this.startsTask || this.waits.size > 0;
+    return this.startsTask || this.waits.size > 0 || this.isLeftBehind;
+  }
+
+  /** Whether the handler has ever awaited it, alone or among others. */
+  get isAwaited(): boolean {
+    return this.promises.some(({ isObserved }) => isObserved);
+  }
+
+  /** Whether this is a step, child, send or wait, which the handler adds to the journal. */
+  get isWork(): boolean {
+    return this.kind !== "patch" && this.kind !== "dependency";
   }
 
   /** A step's failure counts as 0, because it has no `seq` yet when the handler first gets it. */
@@ -119,12 +139,14 @@ export interface Wait {
   readonly needsAll: boolean;
   /** Whether the branch gets the other values beside a failure. */
   readonly takesFailures: boolean;
+  /** Whether the library itself waits, for what a handler that has returned has not awaited. */
+  readonly isAfterReturn?: boolean;
   readonly pending: Set<Operation>;
   readonly promise: OutcomePromise<unknown>;
   /** The operations whose outcomes the branch gets, once the wait is met, and their values. */
   met?: readonly Operation[];
   values?: Uint8Array[];
-  /** The error that a worker of an earlier release interrupted this wait with. */
+  /** The error for this wait, if a stored journal has the interruption of its branch alone. */
   interruption?: Error;
   /** Begins a wait that was set aside again, for the same promise. */
   repeat(): void;

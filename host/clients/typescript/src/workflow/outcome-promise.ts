@@ -7,6 +7,8 @@ export class OutcomePromise<T> extends Promise<T> {
   #isObserved = false;
   #isRejectionIgnored = false;
   #onObserved?: () => void;
+  /** Called for each `await`, in the asynchronous context of the branch that waits. */
+  onAwait?: () => void;
 
   /** Like `Promise.withResolvers`, which Node.js 18 lacks. */
   static create<T>() {
@@ -42,6 +44,7 @@ export class OutcomePromise<T> extends Promise<T> {
     onFulfilled?: ((value: T) => A | PromiseLike<A>) | null,
     onRejected?: ((reason: unknown) => B | PromiseLike<B>) | null,
   ): Promise<A | B> {
+    this.onAwait?.();
     if (!this.#isObserved) {
       this.#isObserved = true;
       this.#onObserved?.();

@@ -4,16 +4,19 @@ import { setMaxListeners } from "node:events";
 
 import { checkSession, duration, invalid, noOtherOptions } from "../checks.js";
 import type { Emitter, StepEvents } from "../events/emitter.js";
-import { heldAcrossWaits } from "../held.js";
+import type { Holder } from "../held.js";
 import { stringify } from "../json.js";
 import type { SendOptions, SpawnOptions, StepOptions } from "../options.js";
 import { libraryError } from "../permanence.js";
 import type { JournalEntry } from "../records.js";
 import type { TurnState } from "../session/state.js";
+import { decodeResult } from "../stored/results.js";
 import { checkSubmitOptions, taskFields } from "../submit.js";
 import { encode, Payload } from "../values.js";
 import { CancelledError, type Child, ChildResult, Winner } from "./api.js";
 import type { Engine } from "./engine.js";
+import { MustPause } from "./failure-mode.js";
+import { precedesUpgrade } from "./history.js";
 import type { HeldLease } from "./host.js";
 import { type Addition, Journal } from "./journal.js";
 import { Operation, type Wait } from "./operation.js";
@@ -27,14 +30,18 @@ const NAME_BYTES_MAX = 256;
 
 /** An operation's outcome, with the bytes of its value. */
 type Outcome = [Operation, Uint8Array];
-type Needs = Pick<Wait, "needsAll" | "takesFailures">;
+type Needs = Pick<Wait, "needsAll" | "takesFailures" | "isAfterReturn" | "values">;
 
 const ALL: Needs = { needsAll: true, takesFailures: false };
+// Nothing reads these values, so none is fetched.
+const AFTER_RETURN: Needs = { needsAll: true, takesFailures: true, isAfterReturn: true, values: [] };
 
 export class Run {
   readonly #journal: Journal;
   readonly #scheduler: Scheduler;
   readonly #names = new Set<string>();
+  // The steps and the attached children, whose outcomes must not go unnoticed.
+  readonly #owned: Operation[] = [];
   // The children and promises that the handler has got, which it may pass to `all` or `first`.
   readonly #handles = new WeakMap<object, Operation>();
   // For each promise, a function that sets its wait aside until the handler looks at the promise.
@@ -46,6 +53,7 @@ export class Run {
     signal: AbortSignal,
     emitter: Emitter,
     reads: StateReads,
+    private readonly locks: Holder,
     ends: Ends,
   ) {
     const lost = new AbortController();
@@ -72,6 +80,12 @@ export class Run {
     return this.#scheduler.cancellation.hasInterrupted;
   }
 
+  /** Like `isCancelling`, when the handler itself asks. */
+  acknowledgeCancel(): boolean {
+    this.#scheduler.overrun.onAcknowledged();
+    return this.isCancelling;
+  }
+
   get hasWork(): boolean {
     const entries = [...this.#journal.entries.values()];
     return entries.some(({ kind }) => kind === "step" || kind === "child");
@@ -85,6 +99,37 @@ export class Run {
   async entries(): Promise<JournalEntry[]> {
     await this.#journal.load();
     return [...this.#journal.entries.values()];
+  }
+
+  /** Waits for the steps and attached children that a handler which has returned has not awaited. */
+  async awaitForgotten(): Promise<void> {
+    const scheduler = this.#scheduler;
+    // A branch that began just before the return, as in `forEach(async ...)`, has lost no race.
+    const forgotten = this.#owned.filter((it) => !it.isAwaited || !scheduler.hasSeen(it));
+    if (forgotten.length === 0 || this.isCancelling || this.lease.isCheck) return;
+
+    scheduler.onReturned();
+    if (scheduler.needsJournal) await this.#journal.load();
+
+    const failedStep = await this.#firstFailureOf(forgotten.filter(({ plan }) => plan));
+    if (failedStep) throw failedStep;
+
+    const { entries } = this.#journal;
+    const isDue = ({ kind, name }: Operation) =>
+      kind === "child" && !precedesUpgrade(entries.get(name), entries);
+    const failedChild = await this.#firstFailureOf(forgotten.filter(isDue));
+    if (!failedChild) return;
+
+    throw new MustPause(
+      `${failedChild.message}; the handler has returned without awaiting that child. Run it again ` +
+        `with \`quorate task retry ${this.lease.task}\`, or await it and catch its failure`,
+    );
+  }
+
+  async #firstFailureOf(operations: Operation[]): Promise<Error | undefined> {
+    if (operations.length === 0) return undefined;
+    const firstFailure = () => operations.find(({ error }) => error)?.error;
+    return this.#wait(() => operations, AFTER_RETURN, firstFailure);
   }
 
   finish(failure?: { error: unknown }): Promise<void> {
@@ -115,9 +160,14 @@ export class Run {
     return this.#journal.storeBacklog();
   }
 
+  storeLastEvents(): Promise<void> {
+    return this.#journal.storeLast([]);
+  }
+
   step(name: string, body: unknown, options: StepOptions = {}): Promise<unknown> {
     return this.#one("step", name, () => {
-      const plan = stepPlan({ run: this, name }, body, options, this.lease.stepRetries ?? 0);
+      const retries = this.lease.stepRetries ?? 0;
+      const plan = stepPlan({ run: this, name }, body, options, retries, this.locks);
       return new Operation(name, "step", undefined, plan);
     });
   }
@@ -133,7 +183,8 @@ export class Run {
       return { name, kind: "child", detached, ...newTask("spawn", capability, input, settings) };
     });
     const operation = new Operation(name, "child", addition);
-    if (!this.#scheduler.hasEnded) this.#claim(operation);
+    if (this.#scheduler.servesHandler) this.#claim(operation);
+    this.#refuseUnderLock([operation]);
 
     const result = () =>
       this.#wait(
@@ -251,15 +302,17 @@ export class Run {
         operations: [],
         pending: new Set(),
         promise: promise as OutcomePromise<unknown>,
-        release: heldAcrossWaits(),
+        release: this.#releaser(),
         repeat: () => void begin(() => wait.operations),
         reject: (error) => {
+          promise.onAwait = undefined;
           // Every wait is interrupted, also one that the handler has stopped caring about.
           if (error instanceof CancelledError) promise.ignoreRejection();
           reject(error);
         },
         resolve: () => {
           const { met = [], values = [] } = wait;
+          promise.onAwait = undefined;
           try {
             resolve(convert(met.map((one, index) => [one, values[index] as Uint8Array])));
           } catch (error) {
@@ -269,13 +322,15 @@ export class Run {
       };
 
       try {
-        if (!this.#scheduler.hasEnded) {
+        if (this.#scheduler.servesHandler || needs.isAfterReturn) {
           this.#journal.check();
           wait.operations = operations();
         }
       } catch (error) {
         return void reject(error);
       }
+
+      if (!needs.isAfterReturn) this.#guardAgainstLocks(wait);
       this.#scheduler.addWait(wait);
       return wait;
     };
@@ -291,6 +346,35 @@ export class Run {
     return promise;
   }
 
+  /** The handler may be under a lock now, or when it awaits the promise. */
+  #guardAgainstLocks({ operations, promise }: Wait): void {
+    this.#refuseUnderLock(operations);
+    promise.onAwait = () => {
+      if (this.#refuseUnderLock(operations)) this.#scheduler.abandon([{ release: this.#releaser() }]);
+    };
+  }
+
+  /** Stops the attempt, and returns true, if the caller holds a lock outside a step. */
+  #refuseUnderLock(operations: readonly Operation[]): boolean {
+    const [lock] = this.locks.held();
+    const work = lock && operations.find(({ isWork }) => isWork);
+    if (!work) return false;
+
+    const refusal = new MustPause(
+      `the ${work.kind} "${work.name}" is under the lock "${lock.name}", which a wait, a failure or ` +
+        "a deploy would release while the replay keeps what was read under it; take the lock " +
+        "inside one step, or use a session or an ordered quota",
+    );
+    if (this.#scheduler.servesHandler) this.#scheduler.stop(refusal);
+    return true;
+  }
+
+  /** Returns a function that releases the locks that the caller is under now. */
+  #releaser(): () => void {
+    const held = this.locks.held();
+    return () => held.forEach((lock) => lock.abandon());
+  }
+
   #check(): void {
     this.#journal.check();
     const step = currentStep.getStore();
@@ -304,13 +388,15 @@ export class Run {
 
   #claim(operation: Operation): void {
     this.#check();
-    const { name, kind } = operation;
-    if (kind !== "patch" && kind !== "dependency") {
+    const { name, kind, plan, addition } = operation;
+    if (operation.isWork) {
       if (this.#names.has(name)) {
         throw libraryError(`the name "${name}" is used twice; in a loop, add the index`);
       }
       this.#names.add(name);
     }
+
+    if (plan || (kind === "child" && !addition?.detached)) this.#owned.push(operation);
     this.#scheduler.add(operation);
   }
 
@@ -353,7 +439,7 @@ function listOf(awaited: Iterable<unknown>): unknown[] {
 function valueOf(outcome: Outcome | undefined): unknown {
   const [{ name, kind, plan, addition, entry, error, isPatched }, data] = outcome as Outcome;
   if (error) throw error;
-  if (plan) return plan.decode(data);
+  if (plan) return decodeResult(name, { data, types: entry?.types }, plan.schema);
   if (kind === "child") return new ChildResult(data, name, entry?.task ?? "");
   if (kind === "patch") return isPatched;
   return kind === "sleep" || addition?.isSend || entry?.timed_out ? undefined : new Payload(data);

@@ -3,7 +3,8 @@
 import type { Emitter } from "../events/emitter.js";
 import { sizeOf } from "../events/publisher.js";
 import { libraryError } from "../permanence.js";
-import type { Changes, TurnState } from "../session/state.js";
+import type { Changes } from "../session/saved.js";
+import type { TurnState } from "../session/state.js";
 import type { Addition, Journal } from "./journal.js";
 import { SAVE } from "./notes.js";
 
@@ -49,12 +50,15 @@ export class Saves {
 
     await this.emitter.numbered();
     const eventBytes = sizeOf(this.emitter.outside());
-    const fields = await state.encode(this.#unwritten, eventBytes, true);
+    const all = await state.withCompanions(this.#unwritten);
+    const { sent, extension } = state.saved.begin(all);
+    const fields = { ...(await state.encode(sent, eventBytes, true)), extends: extension };
     const save: Addition = { name: SAVE + rank.join("/"), kind: "step", fields };
     await this.journal.record(save);
 
     const cause = save.refusal;
     if (cause) throw libraryError(`cannot save the state: ${cause.message}`, { cause });
+    state.saved.onSaved(save.name, all);
     this.#unwritten.clear();
   }
 }

@@ -4,7 +4,7 @@
  * Whenever the handler is quiet, the scheduler does the first of these that applies:
  *
  * 1. It delivers the outcome with the lowest position among those that the handler waits for.
- * 2. It interrupts the handler, if a graceful cancel is pending.
+ * 2. It interrupts the handler, if a graceful cancel is pending and the handler has not diverged.
  * 3. It begins the entries that the journal lacks, unless the handler has diverged or is handed over.
  * 4. It suspends the task.
  *
@@ -22,13 +22,16 @@ import { Cancellation } from "./cancellation.js";
 import { BlobUnavailable, HandedOver } from "./deferrals.js";
 import { DOUBT_STRICT_MS, DivergenceCheck } from "./divergence.js";
 import { Doubt } from "./doubt.js";
-import { Failures } from "./failures.js";
+import { Failures, isRetried } from "./failures.js";
 import { Handover } from "./handover.js";
-import { RETRY, retryOf } from "./history.js";
+import { Diverged, note, RETRY, retryOf, showsWork } from "./history.js";
 import type { HeldLease } from "./host.js";
 import type { Journal } from "./journal.js";
+import { LastWait } from "./last-wait.js";
 import { NativeEvents } from "./native-events.js";
+import { RUNNING } from "./notes.js";
 import type { Operation, Wait } from "./operation.js";
+import { Overrun } from "./overrun.js";
 import { Saves } from "./saves.js";
 import type { StateReads } from "./state-reads.js";
 import { Steps } from "./steps.js";
@@ -49,6 +52,7 @@ export interface Ends {
 
 export class Scheduler {
   readonly cancellation: Cancellation;
+  readonly overrun: Overrun;
   needsJournal: boolean;
   /** Whether no outcome reaches the handler any more. */
   hasEnded = false;
@@ -64,9 +68,12 @@ export class Scheduler {
   readonly #watcher: Watcher;
 
   readonly #operations = new Map<string, Operation>();
+  readonly #lastWait = new LastWait();
   // The operations that have yet to be compared with the journal, and those that it lacks.
   #unresolved: Operation[] = [];
   readonly #new = new Set<Operation>();
+  // Set while the attempt only waits for what a handler that has returned has not awaited.
+  #hasReturned = false;
 
   // The highest `seq` among the outcomes that the handler has got. It is the same in a replay.
   #place = 0;
@@ -86,10 +93,11 @@ export class Scheduler {
     private readonly ends: Ends,
   ) {
     this.cancellation = new Cancellation(journal);
+    this.overrun = new Overrun(lease.task, journal);
     const isReplay = lease.attempt > 1 || lease.isRepeat === true;
     // A turn may have been stopped before its first attempt.
-    this.needsJournal = isReplay || lease.pauses === true;
-    this.#unobserved = new UnobservedFailures(lease.pauses === true);
+    this.needsJournal = isReplay || lease.failureMode.pauses;
+    this.#unobserved = new UnobservedFailures(lease.failureMode.mayPause);
     this.#doubt = new Doubt(isReplay);
     this.#saves = new Saves(journal, emitter, this.needsJournal);
     this.#handover = new Handover(lease);
@@ -116,6 +124,27 @@ export class Scheduler {
     return this.#isStopped || this.journal.isSuspended;
   }
 
+  /** Whether the handler's branches can still begin anything, or get an outcome. */
+  get servesHandler(): boolean {
+    return !this.hasEnded && !this.#hasReturned;
+  }
+
+  /** Whether the handler has been quiet since it asked for this operation. */
+  hasSeen({ name }: Operation): boolean {
+    return this.#operations.has(name);
+  }
+
+  /** Leaves the branches of a handler that has returned waiting for ever. Their steps still run. */
+  onReturned(): void {
+    const waits = [...this.#waits];
+    this.#hasReturned = true;
+    for (const wait of waits) {
+      this.#waits.remove(wait);
+      for (const operation of wait.operations) operation.isLeftBehind = operation.plan !== undefined;
+    }
+    this.abandon(waits);
+  }
+
   save(state: TurnState): Promise<void> {
     return this.#saves.save(state, this.#place);
   }
@@ -127,7 +156,7 @@ export class Scheduler {
 
   addWait(wait: Wait): void {
     // Once the attempt is over, no outcome reaches the handler, so no `catch` can act on it.
-    if (this.hasEnded) return this.#abandon([wait]);
+    if (this.hasEnded || (this.#hasReturned && !wait.isAfterReturn)) return this.abandon([wait]);
 
     this.#waits.add(wait);
     this.#activeAt = performance.now();
@@ -153,9 +182,13 @@ export class Scheduler {
 
   onChanged(entries: readonly JournalEntry[]): void {
     this.cancellation.refresh();
-    if (this.cancellation.isPending && this.lease.hasLevel27) {
+    if (this.cancellation.isPending) {
       this.#steps.abortInterruptible(new CancelledError("the step was interrupted by a cancel"));
     }
+
+    const { failureMode } = this.lease;
+    failureMode.hasBegun ||= entries.some(showsWork);
+    failureMode.isCancelling = this.cancellation.isRequested;
 
     this.#handover.onChanged(entries);
     for (const entry of entries) {
@@ -190,7 +223,7 @@ export class Scheduler {
       // A `finally` block must not clean up under a step that is still running.
       void this.#steps
         .ended(wait.operations)
-        .then(() => (this.hasEnded ? this.#abandon([wait]) : wait.reject(error)));
+        .then(() => (this.hasEnded ? this.abandon([wait]) : wait.reject(error)));
     }
     this.#onQuiet?.();
   }
@@ -205,12 +238,12 @@ export class Scheduler {
     this.hasEnded = true;
     clearTimeout(this.#alarm);
     this.#watcher.cancelPoll();
-    this.#abandon([...this.#waits]);
+    this.abandon([...this.#waits]);
     this.#onQuiet?.();
   }
 
-  /** A running step may rely on a lock that these waits hold. */
-  #abandon(waits: readonly Wait[]): void {
+  /** Releases the locks of branches that will wait for ever. A running step may rely on them. */
+  abandon(waits: readonly Pick<Wait, "release">[]): void {
     void this.#steps.ended().then(() => waits.forEach((wait) => wait.release()));
   }
 
@@ -222,13 +255,13 @@ export class Scheduler {
   /** If this is called several times, the first error whose steps have ended is reported. */
   #stopAfter(stepsEnded: () => Promise<void>, error: unknown): void {
     this.#isStopped = true;
-    this.emitter.seal({ hasFailed: true });
+    this.emitter.seal(this.#isLast(error) ? "last" : "retried");
     this.#freeze();
 
     // The next attempt repeats whatever cannot be written now.
     const report = () => this.ends.onStopped(error);
     this.#commit(stepsEnded)
-      .then(() => this.#reportFailedStep(error))
+      .then(() => this.#noteFailure(error))
       .then(report, report);
   }
 
@@ -251,6 +284,7 @@ export class Scheduler {
 
   settle(operation: Operation): void {
     operation.state = "settled";
+    this.#failures.onSettled(operation);
     this.#waits.onSettled(operation);
   }
 
@@ -263,7 +297,7 @@ export class Scheduler {
   /** Records the steps that still run, and what is buffered, after the handler has ended. */
   async finish(failure?: { error: unknown }): Promise<void> {
     if (this.cancellation.hasInterrupted) await this.#letBranchesCompensate(!failure);
-    if (failure) this.emitter.seal({ hasFailed: true });
+    if (failure) this.emitter.seal(this.#isLast(failure.error) ? "last" : "retried");
 
     // Like any rejection that nothing handles, this fails the attempt.
     const forgotten = this.#unobserved.forgotten();
@@ -278,9 +312,10 @@ export class Scheduler {
     }
 
     // No attempt follows a success, so none needs the result of a step that has lost a race.
-    const awaited = failure ? undefined : [...this.#waits].flatMap((wait) => wait.operations);
+    const isAwaited = ({ waits, isLeftBehind }: Operation) => waits.size > 0 || isLeftBehind;
+    const awaited = failure ? undefined : this.#steps.running.filter(isAwaited);
     if (!this.#isStopped) await this.#commit(() => this.#steps.ended(awaited));
-    if (!this.#isStopped && failure) await this.#reportFailedStep(failure.error);
+    if (!this.#isStopped && failure) await this.#noteFailure(failure.error);
     // `stop` reports the attempt's end, which the handler's own outcome must not overtake.
     if (this.#isStopped) await new Promise(() => undefined);
   }
@@ -293,11 +328,24 @@ export class Scheduler {
     if (!this.lease.isCheck) await this.journal.flush();
   }
 
-  async #reportFailedStep(thrown: unknown): Promise<void> {
+  /** Whether the events so far must be stored, because no attempt will emit them again by itself. */
+  #isLast(thrown: unknown): boolean {
+    // The events of code that has left its journal's path describe work that is not going to happen.
+    if (thrown instanceof Diverged) return false;
+    return !isRetried(thrown) || this.cancellation.isStop;
+  }
+
+  /** Tells the cluster which steps have failed without a record, and stores the last events. */
+  async #noteFailure(thrown: unknown): Promise<void> {
+    if (this.lease.isCheck) return;
+
     // The handler may have replaced the failure with an error of its own.
     const isStep = thrown instanceof StepFailedError;
-    const operation = isStep ? this.#operations.get(thrown.step) : this.#failures.raisedStep;
-    if (operation) await this.#steps.reportFailure(operation);
+    const culprit = isStep ? this.#operations.get(thrown.step) : this.#failures.raisedStep;
+    const others = thrown instanceof CancelledError ? [] : this.#failures.takeNotes(culprit);
+    // The cluster shows the last of these as the failing step.
+    const notes = [...others, ...this.#failures.noteOf(culprit)];
+    if (notes.length > 0 || this.#isLast(thrown)) await this.journal.storeLast(notes);
   }
 
   /** `Promise.all` throws its first `CancelledError` while the other branches still compensate. */
@@ -313,7 +361,7 @@ export class Scheduler {
     }
   }
 
-  /** A step that the handler has never awaited still runs, if the handler succeeds. */
+  /** A step that a branch is waiting for still runs, if the handler succeeds. */
   async #beginTheRest(failure?: { error: unknown }): Promise<void> {
     if (this.lease.isCheck) return this.#divergence.endCheck(undefined, failure);
 
@@ -328,6 +376,7 @@ export class Scheduler {
       return child && !failure ? this.stop(this.cancellation.error([], child.name)) : undefined;
     }
     if ((failure && !next) || this.#isStopped || !this.#divergence.mayEnd(next?.name)) return;
+    if (this.#overruns()) return;
 
     this.#stage();
     await this.journal.flush();
@@ -467,6 +516,7 @@ export class Scheduler {
 
     this.#failures.onDelivered(met);
     this.#doubt.onDelivered(met);
+    this.#lastWait.onDelivered(met, this.#operations.size);
     const place = met.reduce((highest, operation) => Math.max(highest, operation.place), 0);
     this.#onDelivered(wait.interruption ? this.cancellation.seq : place);
     this.#waits.remove(wait);
@@ -509,8 +559,11 @@ export class Scheduler {
       if (this.#steps.areRecording || !waits.some(isIdle)) return false;
       if (this.#holdsUntil(cancellation.stepsDeadline)) return false;
     }
-    const mayReachPlace = () => this.#holdsUntil(this.#activeAt + DOUBT_STRICT_MS);
-    if (!cancellation.hasReachedPlace(waits) && mayReachPlace()) return false;
+
+    const hasReachedPlace = cancellation.hasReachedPlace(waits);
+    const isRepeat = hasReachedPlace && cancellation.recordedSeq !== undefined;
+    if (!isRepeat && !this.#divergence.mayInterrupt(cancellation.recordedSeq)) return false;
+    if (!hasReachedPlace && this.#holdsUntil(this.#activeAt + DOUBT_STRICT_MS)) return false;
 
     const loading = cancellation.loadAborted();
     if (loading) {
@@ -519,10 +572,11 @@ export class Scheduler {
     }
 
     this.#failures.keep();
-    const inDoubt = this.lease.hasLevel27
-      ? this.#doubt.among(this.#operations.values(), (child) => cancellation.isLate(child))
-      : [];
-    cancellation.interrupt(waits, inDoubt);
+    this.#failures.dropNotes();
+    this.overrun.onInterrupted(waits, this.#operations.values());
+    const isLate = (child: Operation) => cancellation.isLate(child);
+    const inDoubt = this.#doubt.among(this.#operations.values(), isLate);
+    cancellation.interrupt(waits, inDoubt, this.#lastWait.among(this.#operations.values()));
     for (const operation of this.#new) {
       if (operation.kind !== "child") continue;
       operation.error = new ChildFailedError(operation.name, "", "it was cancelled");
@@ -533,7 +587,9 @@ export class Scheduler {
     this.#onDelivered(cancellation.seq);
     for (const wait of waits) {
       this.#waits.remove(wait);
-      wait.reject(cancellation.error(wait.operations));
+      const error = cancellation.error(wait.operations);
+      wait.reject(error);
+      this.overrun.watch(error);
     }
     return false;
   }
@@ -544,16 +600,34 @@ export class Scheduler {
     const [next] = this.#new;
     if (!this.#divergence.mayBegin(next?.name)) return false;
     if (!next) return true;
-    if (this.#holdsForHandover()) return false;
+    if (this.#overruns() || this.#holdsForHandover()) return false;
 
     // A graceful cancel must not interrupt a send that a replay would find recorded.
     const sends = [...this.#new].some(({ addition }) => addition?.isSend);
     this.#stage();
+    this.#noteFirstStep();
     // A step's side effect may depend on the children and decisions before it.
     const mustCommit = sends || (this.#new.size > 0 && this.journal.holdsSteps);
     if (mustCommit) this.#pauseFor(this.journal.flush());
     else this.#startSteps();
     return true;
+  }
+
+  /** Stops the attempt, and returns true, if the new work shows that a cancel was swallowed. */
+  #overruns(): boolean {
+    const refusal = this.overrun.refusal(this.#new);
+    if (refusal) this.stop(refusal);
+    return refusal !== undefined;
+  }
+
+  /** A cancel would end a task with an empty journal as a plain one, without its compensation. */
+  #noteFirstStep(): void {
+    const [step] = this.#new;
+    const { failureMode, notesFirstStep } = this.lease;
+    if (!step || !notesFirstStep || failureMode.hasBegun) return;
+
+    failureMode.hasBegun = true;
+    this.journal.add(note(RUNNING + step.name, true));
   }
 
   /** Running steps still deliver their outcomes, so the handler may deal with a failure, or end. */
@@ -564,8 +638,8 @@ export class Scheduler {
     if (asking) {
       this.#pauseFor(asking);
     } else if (this.#handover.isDue && !this.#steps.areRunning) {
-      this.#failures.keep();
-      this.emitter.seal({ hasFailed: false });
+      this.#failures.beforeSuspension();
+      this.emitter.seal("no-failure");
       this.#freeze();
       this.#isStopped = true;
       const report = () => this.ends.onStopped(new HandedOver());

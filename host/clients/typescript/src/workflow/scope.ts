@@ -3,9 +3,9 @@
 import { setMaxListeners } from "node:events";
 
 import { checkCount } from "../checks.js";
-import { QuorateError } from "../errors.js";
 import { Emitter } from "../events/emitter.js";
 import { encodeEvent, sizeOf } from "../events/publisher.js";
+import { Holder } from "../held.js";
 import type { RunningJob } from "../job.js";
 import { inputError, libraryError, makeFinal, originOf } from "../permanence.js";
 import { checkSchema, type Schema, validated } from "../schema.js";
@@ -13,7 +13,7 @@ import type { EmittingJob } from "../session/api.js";
 import { type Loaded, type ReadOptions, TurnState } from "../session/state.js";
 import { BlobUnavailable, NoSpace } from "./deferrals.js";
 import type { Engine } from "./engine.js";
-import { RETRY } from "./history.js";
+import { isRetried } from "./failures.js";
 import type { Effects, HeldLease } from "./host.js";
 import { Run } from "./run.js";
 import { StateReads } from "./state-reads.js";
@@ -41,6 +41,7 @@ export class Scope {
   #emitter?: Emitter;
   readonly #state?: TurnState;
   readonly #reads = new StateReads(() => this.#run?.onStateRead());
+  readonly #locks = new Holder();
   #onEnded?: (end: Suspended | Stopped) => void;
   // Whether the handler has ended, and whether its steps have too or the attempt was cut short.
   #hasEnded = false;
@@ -78,7 +79,7 @@ export class Scope {
       session: this.lease?.turn?.session,
       state: this.#state && this.#stateMethods(this.#state),
     };
-    const cancelling = { get: () => this.#run?.isCancelling ?? false };
+    const cancelling = { get: () => this.#run?.acknowledgeCancel() ?? false };
     Object.assign(job, methods);
     return Object.defineProperty(job, "cancelling", cancelling) as EmittingJob;
   }
@@ -112,7 +113,13 @@ export class Scope {
     if (this.#emitter?.hasBacklog) await this.#started().storeBacklog();
 
     const events = this.#emitter?.outside() ?? [];
-    const changes = await this.#state?.encodeChanges(sizeOf(events), this.isReplayable);
+    let changes;
+    try {
+      changes = await this.#state?.encodeChanges(sizeOf(events), this.isReplayable);
+    } catch (error) {
+      if (events.length > 0 && !isRetried(error)) await this.#started().storeLastEvents();
+      throw error;
+    }
     return events.length > 0 ? { ...changes, events: events.map(encodeEvent) } : changes;
   }
 
@@ -154,26 +161,14 @@ export class Scope {
       },
       keys: () => this.#read(state.keys()),
       set: (key: string, value: unknown) => changing().set(key, value),
-      append: (key: string, item: unknown) => {
-        this.#requireLevel27("append");
-        changing().append(key, item);
-      },
+      append: (key: string, item: unknown) => changing().append(key, item),
+      replaceLast: (key: string, item: unknown) => changing().replaceLast(key, item),
       delete: (key: string) => changing().delete(key),
       save: async () => this.#save(changing()),
     };
   }
 
-  #requireLevel27(method: string): void {
-    const { isCheck, hasLevel27 } = this.#held();
-    // A checked replay has no lease that tells the level, and writes nothing.
-    if (hasLevel27 || isCheck) return;
-
-    const message = `\`job.state.${method}\` needs feature level 27; upgrade the cluster`;
-    throw new QuorateError(message, "unsupported", 501);
-  }
-
   async #save(state: TurnState): Promise<void> {
-    this.#requireLevel27("save");
     if (this.#held().isCheck) return this.#reads.inOrder(Promise.resolve());
 
     const run = this.#started();
@@ -207,33 +202,27 @@ export class Scope {
 
   async #toEnd<T>(handler: () => Promise<T>): Promise<T> {
     const { lease } = this;
-    // Such a handler is checked even if it asks for nothing.
-    if (lease && lease.attempt > 1 && (lease.isStrict || lease.isCheck)) this.#started();
+    // A replay is compared with its journal even if the handler asks for nothing.
+    if (lease && lease.attempt > 1) this.#started();
 
     let value;
     try {
-      value = await handler();
+      value = await (lease ? this.#locks.run(handler) : handler());
+      await this.#run?.awaitForgotten();
     } catch (error) {
+      // No completion is going to carry the events, so they need a write to the journal.
+      if (this.#emitter && !isRetried(error)) this.#started();
       this.#hasEnded = true;
       // The handler's error says more than a failure to write.
       await this.#run?.finish({ error }).catch(() => undefined);
-      if (lease?.pauses) await this.#endIfBadInput(error);
+
+      // An input that has never got as far as a step is at fault itself, so no deploy would help.
+      if (originOf(error) === "input" && !lease?.failureMode.hasBegun) makeFinal(error as Error);
       throw error;
     }
     this.#hasEnded = true;
     await this.#run?.finish();
     return value;
-  }
-
-  /** An input that has never got as far as a step is at fault itself, so no deploy would help. */
-  async #endIfBadInput(error: unknown): Promise<void> {
-    if (originOf(error) !== "input") return;
-
-    const entries = await this.#started().entries();
-    const hasBegun = entries.some(
-      ({ name, kind }) => kind === "step" || kind === "child" || name.startsWith(RETRY),
-    );
-    if (!hasBegun) makeFinal(error as Error);
   }
 
   #held(): HeldLease {
@@ -243,7 +232,8 @@ export class Scope {
 
   #started(): Run {
     if (this.#run) return this.#run;
-    this.#run = new Run(this.engine, this.#held(), this.signal, this.#events(), this.#reads, {
+    const { engine, signal } = this;
+    this.#run = new Run(engine, this.#held(), signal, this.#events(), this.#reads, this.#locks, {
       onSuspended: () => this.#onEnded?.(new Suspended()),
       onStopped: (error) => this.#onEnded?.(new Stopped(error)),
       warn: (message) => this.engine.warn(message),
@@ -251,7 +241,7 @@ export class Scope {
     // A callback that outlives the handler must start nothing.
     if (this.#hasEnded) {
       // The handler may have succeeded, and then its result needs the events.
-      this.#events().seal({ hasFailed: false });
+      this.#events().seal("no-failure");
       this.#run.finish({ error: undefined }).catch(() => undefined);
     }
     return this.#run;

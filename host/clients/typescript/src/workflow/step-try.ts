@@ -2,6 +2,7 @@
 
 import { TimedOutError } from "../errors.js";
 import type { StepEvents } from "../events/emitter.js";
+import type { Holder } from "../held.js";
 import { TIMER_MS_MAX } from "../time.js";
 import type { StepPlan } from "./operation.js";
 
@@ -9,10 +10,12 @@ import type { StepPlan } from "./operation.js";
 export async function runTry(
   { body, inTry, timeoutMs, isInterruptible }: StepPlan,
   events: StepEvents,
+  holder: Holder,
   interrupted: AbortSignal | undefined,
 ): Promise<unknown> {
+  const call = (...signal: AbortSignal[]) => inTry(events, () => holder.run(() => body(...signal)));
   // Only a function that can be aborted gets a signal, since another may have an optional parameter.
-  if (timeoutMs === undefined && !isInterruptible) return inTry(events, body);
+  if (timeoutMs === undefined && !isInterruptible) return call();
   interrupted?.throwIfAborted();
 
   const limit = new AbortController();
@@ -32,7 +35,7 @@ export async function runTry(
   const timer = hasTimer ? setTimeout(onTimeout, Math.min(timeoutMs, TIMER_MS_MAX)) : undefined;
   interrupted?.addEventListener("abort", onInterrupted);
   try {
-    return await Promise.race([aborted, inTry(events, () => body(limit.signal))]);
+    return await Promise.race([aborted, call(limit.signal)]);
   } finally {
     clearTimeout(timer);
     interrupted?.removeEventListener("abort", onInterrupted);

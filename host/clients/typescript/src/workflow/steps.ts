@@ -4,19 +4,22 @@ import { once } from "node:events";
 
 import { PermanentError } from "../errors.js";
 import type { Emitter, StepEvents } from "../events/emitter.js";
+import { Holder } from "../held.js";
 import { RetryLater } from "../job.js";
 import { LazyAbort } from "../lazy-abort.js";
-import { summaryOf } from "../summary.js";
+import { encodeResult } from "../stored/results.js";
+import { clip, REASON_BYTES_MAX, summaryOf } from "../summary.js";
 import { sleep, TIMER_MS_MAX } from "../time.js";
 import { StepFailedError } from "./api.js";
-import { describeCause } from "./cause.js";
+import { describeCause, redaction, withoutSecrets } from "./cause.js";
+import { MustPause } from "./failure-mode.js";
+import { failureNoteOf } from "./failures.js";
 import type { Handover } from "./handover.js";
 import { note, RETRY } from "./history.js";
 import type { HeldLease } from "./host.js";
 import { type Addition, CANCEL, INTERRUPTED, type Journal } from "./journal.js";
-import { ABORTED, FAILED } from "./notes.js";
+import { ABORTED, RUNNING } from "./notes.js";
 import type { Operation, StepPlan } from "./operation.js";
-import { encodeResult } from "./step.js";
 import { runTry } from "./step-try.js";
 
 // The pause stops doubling here, as it does between a task's attempts.
@@ -66,6 +69,10 @@ export class Steps {
     return this.#running.size > 0;
   }
 
+  get running(): Operation[] {
+    return [...this.#running.keys()];
+  }
+
   /** Whether a running step has no outcome yet. */
   get areExecuting(): boolean {
     return [...this.#running.values()].some((step) => !step.isRecording);
@@ -91,6 +98,7 @@ export class Steps {
     const notice = setTimeout(() => this.#notice(operation, step), NOTICE_MS).unref();
     operation.state = "running";
     operation.mayHaveRun = true;
+    this.lease.failureMode.hasBegun = true;
     this.#running.set(operation, step);
 
     step.ended = this.#tryUntilDone(operation, step)
@@ -125,14 +133,6 @@ export class Steps {
     return others.map(([operation]) => operation);
   }
 
-  /** Shows in `task why` the step whose unrecorded failure is about to end the attempt. */
-  async reportFailure(operation: Operation): Promise<void> {
-    const { error } = operation;
-    if (!this.lease.hasLevel27 || !(error instanceof StepFailedError)) return;
-    if (this.journal.entry(operation.name, "step")) return;
-    await this.journal.reportFailure(failureNoteOf(operation, error.reason));
-  }
-
   /** Resolves once those of these steps that are running have ended, or by default all. */
   async ended(operations: Iterable<Operation> = this.#running.keys()): Promise<void> {
     await Promise.all([...operations].map((operation) => this.#running.get(operation)?.ended));
@@ -142,16 +142,15 @@ export class Steps {
   #watchForCancel({ plan }: Operation): (() => void) | undefined {
     const { journal } = this;
     // A compensation is not interrupted again.
-    if (!plan?.isInterruptible || !this.lease.hasLevel27 || journal.entries.has(CANCEL)) {
-      return undefined;
-    }
+    if (!plan?.isInterruptible || journal.entries.has(CANCEL)) return undefined;
+
     // The journal reports the failure of a request itself.
     return journal.watchForCancel(() => void journal.poll().catch(() => undefined));
   }
 
   #notice({ name }: Operation, step: Running): void {
     if (step.isRecording) return;
-    const running = note(`$running/${name}`, true, { took_ms: tookMs(step) });
+    const running = note(RUNNING + name, true, { took_ms: tookMs(step) });
     this.journal.record(running).catch(() => undefined);
   }
 
@@ -161,36 +160,43 @@ export class Steps {
     for (;;) {
       const events = (step.events = this.emitter.beginTry());
       const started = performance.now();
+      const holder = new Holder();
       let value;
       try {
-        value = await runTry(plan, events, interrupted);
+        value = await runTry(plan, events, holder, interrupted);
       } catch (error) {
         if (interrupted?.aborted) return this.#recordAbort(operation, step, events);
 
         this.emitter.drop(events);
+        if (holder.loss) {
+          const reason = `the step "${operation.name}" is in doubt: ${holder.loss.message}`;
+          return this.#stopInDoubt(operation, reason, error);
+        }
         if (error instanceof RetryLater) return this.listener.stop(error);
+
+        this.lease.onStepFailed?.(operation.name, error);
         operation.failedTries++;
         const pauseMs = pauseAfter(plan, operation.tries++);
         if (pauseMs === undefined || error instanceof PermanentError) {
-          return this.#fail(operation, step, error);
+          return this.#fail(operation, step, redaction.apply ? await withoutSecrets(error) : error);
         }
 
         const isLong = pauseMs > PAUSE_IN_SLOT_MS_MAX;
         if (!isLong) await this.handover.beforeRetry(performance.now() - started + pauseMs);
         // A step that backs off is interrupted by a graceful cancel, and gets no further try.
-        const isCancelled = this.#isCancelPending;
-        const backsOff = isLong || isCancelled || this.handover.isDue;
-        if (backsOff && (await this.#backOff(operation, pauseMs, error))) return;
+        const backsOff = isLong || this.#isCancelPending || this.handover.isDue;
+        if (backsOff) return this.#backOff(operation, pauseMs, error);
+
         await this.#pauseInSlot(pauseMs, interrupted);
         this.journal.check();
 
         // A cancel may have become known during the pause.
-        const isNewlyCancelled = !isCancelled && this.#isCancelPending;
-        if (isNewlyCancelled && (await this.#backOff(operation, 0, error))) return;
+        if (this.#isCancelPending) return this.#backOff(operation, 0, error);
         continue;
       }
 
       events.isOver = true;
+      for (const lock of holder.locks) plan.handler.locks.add(lock);
       return this.#record(operation, step, value, events);
     }
   }
@@ -210,35 +216,33 @@ export class Steps {
     }
   }
 
-  /** Leaves the pause to the cluster. Returns false if the cluster is too old for that. */
-  async #backOff(operation: Operation, pauseMs: number, cause: unknown): Promise<boolean> {
+  /** Leaves the pause to the cluster. */
+  async #backOff(operation: Operation, pauseMs: number, cause: unknown): Promise<void> {
     const timer = timerOf(operation, pauseMs);
-    const notes = this.lease.hasLevel27 ? [failureNoteOf(operation, summaryOf(cause))] : [];
-    await this.journal.record(timer, ...notes);
-    if (!this.journal.entry(timer.name, "sleep")) return false;
+    await this.journal.record(timer, failureNoteOf(operation, summaryOf(cause)));
 
     this.#running.delete(operation);
     this.listener.backOff(operation, timer.name);
-    return true;
   }
 
   async #record(
-    { name, mark }: Operation,
+    operation: Operation,
     step: Running,
     value: unknown,
     events: StepEvents,
   ): Promise<void> {
-    let data;
+    const { name, mark, plan } = operation;
+    let recorded;
     try {
-      data = encodeResult(name, value);
+      recorded = encodeResult(name, value, plan?.schema);
     } catch (error) {
       this.emitter.drop(events);
-      // The side effect has happened, so the handler must not take this for a failed step.
-      return this.listener.stop(error);
+      return this.#stopInDoubt(operation, (error as Error).message);
     }
 
     step.isRecording = true;
-    const fields = { took_ms: tookMs(step) };
+    const { data, types } = recorded;
+    const fields = { took_ms: tookMs(step), types };
     const result: Addition = {
       name,
       kind: "step",
@@ -247,7 +251,27 @@ export class Steps {
       events,
       beganAfter: step.beganAfter,
     };
-    await this.journal.record(...(mark ? [mark, result] : [result]));
+    try {
+      await this.journal.record(...(mark ? [mark, result] : [result]));
+    } catch (error) {
+      // Any other error is a lost lease or a fault of the cluster, which a crash would equal.
+      if (!(error instanceof PermanentError)) throw error;
+      this.#doubt(`cannot record the result of the step "${name}": ${error.message}`);
+    }
+  }
+
+  /** The side effect may have happened, so the handler must not take this for a failed step. */
+  #stopInDoubt(operation: Operation, reason: string, cause?: unknown): void {
+    operation.failedTries++;
+    this.journal.add(failureNoteOf(operation, clip(reason, REASON_BYTES_MAX)));
+    this.listener.stop(this.#doubt(reason, cause));
+  }
+
+  /** Keeps the step from running again by itself, however this attempt ends. */
+  #doubt(reason: string, cause?: unknown): MustPause {
+    const { failureMode, task } = this.lease;
+    const message = `${reason}. The step runs again only after \`quorate task retry ${task}\``;
+    return (failureMode.doubt ??= new MustPause(message, { untilRetry: true, cause }));
   }
 
   /** Keeps the events of the aborted try, for readers and for `CancelledError.events`. */
@@ -283,11 +307,6 @@ function tookMs({ started }: Running): number {
 
 function timerOf({ name, tries }: Operation, pauseMs: number): Addition {
   return { name: `${RETRY}${tries - 1}/${name}`, kind: "sleep", fields: { sleep_ms: pauseMs } };
-}
-
-function failureNoteOf({ name, failedTries }: Operation, error: string): Addition {
-  const fields = { value: { text: error } };
-  return { name: `${FAILED}${failedTries}/${name}`, kind: "step", fields };
 }
 
 /** The pause after a failed try, unless it is the last of its round. Each attempt has a round. */

@@ -10,7 +10,7 @@ import type { Operation, Wait } from "./operation.js";
 export class UnobservedFailures {
   readonly #waits = new Set<Wait>();
 
-  constructor(private readonly pauses: boolean) {}
+  constructor(private readonly mayPause: boolean) {}
 
   get size(): number {
     return this.#waits.size;
@@ -24,7 +24,7 @@ export class UnobservedFailures {
     // A failure that waits for the rest of an awaited list is recorded at a suspension. If the list
     // is going to throw it, a handler that pauses would then never get past it by itself.
     const records = ({ promise, takesFailures }: Wait) =>
-      promise.isObserved && (takesFailures || !this.pauses);
+      promise.isObserved && (takesFailures || !this.mayPause);
     if (failed.some(({ waits }) => [...waits].some(records))) return false;
 
     this.#waits.add(wait);

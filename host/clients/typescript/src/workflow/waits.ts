@@ -27,7 +27,11 @@ export class Waits {
   add(wait: Wait): void {
     this.#numbers.set(wait, this.#count++);
     this.#arrived.push(wait);
-    for (const operation of wait.operations) operation.waits.add(wait);
+    for (const operation of wait.operations) {
+      operation.waits.add(wait);
+      // One is enough, and a loop may pass the same operation to any number of races.
+      if (!operation.isAwaited) operation.promises.push(wait.promise);
+    }
   }
 
   /** Returns whether the wait was outstanding. */

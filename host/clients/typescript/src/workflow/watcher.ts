@@ -50,7 +50,7 @@ export class Watcher {
   }
 
   async #suspend(): Promise<void> {
-    this.failures.keep();
+    this.failures.beforeSuspension();
     await this.journal.suspend(union(this.waits));
     if (this.journal.isSuspended) this.listener.onSuspended();
   }

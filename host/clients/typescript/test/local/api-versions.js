@@ -1,12 +1,9 @@
-// The responses of current, older and later nodes, which a proxy stands in for.
+// The responses of current and later nodes, which a proxy stands in for.
 import assert from "node:assert/strict";
-import { test } from "node:test";
-
-import { fairnessKeyOf, overlapOf } from "quorate";
 
 import { all, problem, scenario, until } from "./support.js";
 
-const LABELS = { "quorate.fairness-key": "label", "quorate.overlap": "skip" };
+const TASK = "t0000000000000001";
 // Once a node has sent this header, a response without it counts as that of a proxy.
 const NODE_HEADERS = { "quorate-trace": "0" };
 
@@ -15,16 +12,16 @@ scenario("an error's code is the problem's, or else its kind", async ({ proxy })
   let sent;
   const { client } = await proxy(({ url, headers }, response) => {
     versions.add(headers["quorate-api-version"]);
-    if (url.endsWith("/watch")) return response.end(`event: problem\ndata: ${sent}\n\n`);
+    if (url === "/v1/tasks:wait") return response.end(`event: problem\ndata: ${sent}\n\n`);
     if (url.startsWith("/v1/tasks?")) return response.end(`{"tasks": [{"problem": ${sent}}]}`);
     return response.writeHead(409).end(sent);
   });
 
-  for (const code of ["needs-upgrade", undefined]) {
+  for (const code of ["condition-failed", undefined]) {
     sent = JSON.stringify({ ...problem("conflict", 409), code });
     const expected = { kind: "conflict", code: code ?? "conflict" };
-    await assert.rejects(client.task("t1"), expected);
-    await assert.rejects(client.wait("t1"), expected);
+    await assert.rejects(client.task(TASK), expected);
+    await assert.rejects(client.wait(TASK), expected);
     await assert.rejects(client.submitMany("a", [1]), expected);
   }
   assert.deepEqual([...versions], ["2"]);
@@ -42,21 +39,11 @@ scenario("`waiting` is sent only if it is given", async ({ proxy }) => {
   await assert.rejects(all(client.tasks({ waiting: "no" })), /`waiting` must be/);
 });
 
-test("a field precedes its label", () => {
-  const specs = [{ labels: LABELS, fairness_key: "field" }, { labels: LABELS }, {}];
-  assert.deepEqual(
-    specs.map((spec) => fairnessKeyOf({ spec })),
-    ["field", "label", undefined],
-  );
-  const task = { labels: LABELS };
-  assert.deepEqual([{ task, overlap: "queue" }, { task }].map(overlapOf), ["queue", "skip"]);
-});
-
 scenario("a job has the fairness key of its lease's field", async ({ proxy, serve }) => {
   const leases = [
     {
       lease: { task: "t1", token: 1, attempt: 1, term_ms: 600_000 },
-      spec: { input: { text: "" }, trace: "0", labels: LABELS, fairness_key: "field" },
+      spec: { input: { text: "" }, trace: "0", fairness_key: "field" },
     },
   ];
   const { url } = await proxy((request, response) => {

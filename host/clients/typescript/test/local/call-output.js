@@ -60,7 +60,7 @@ scenario("concurrent calls stream in one request", async (context) => {
 });
 
 scenario("calls stream on their own route if a node refuses the batch", async (context) => {
-  await streamUntilBatched(context, (_request, response) => refuse(response, "not-found", 404));
+  await streamUntilBatched(context, (_request, response) => refuse(response, "invalid", 400));
 });
 
 test("a handler that waits for its output does not wait for the next tick", async (t) => {

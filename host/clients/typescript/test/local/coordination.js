@@ -3,14 +3,17 @@ import assert from "node:assert/strict";
 
 import { NotFoundError } from "quorate";
 
-import { buffered, next, patient, problem, range, scenario, until } from "./support.js";
+import { buffered, next, patient, range, scenario, until } from "./support.js";
 
 const stateOf = ({ key, values }) => [key, ...values.map(({ text }) => text).sort()];
 
 scenario("gossip keys keep siblings until a write has seen them", async ({ client }) => {
   assert.equal(await client.gossipGet("cart/a b"), undefined);
-  assert.equal(typeof (await client.gossipPut("cart/a b", "milk")).clock, "string");
-  assert.deepEqual(await client.gossipPut("cart/a b", "eggs"), { siblings: 2, clock: undefined });
+  const old = await client.gossipPut("cart/a b", "bread");
+  assert.equal(typeof old.clock, "string");
+  assert.equal((await client.gossipPut("cart/a b", "milk")).siblings, 1);
+  const written = await client.gossipPut("cart/a b", "eggs", { clock: old.clock });
+  assert.deepEqual(written, { siblings: 2, clock: undefined });
   const read = await client.gossipGet("cart/a b");
   assert.deepEqual(stateOf(read), ["cart/a b", "eggs", "milk"]);
   const { clock } = await client.gossipPut("cart/a b", ["eggs", "milk"], { clock: read.clock });
@@ -124,15 +127,6 @@ scenario("a lock's waiter keeps its place between requests", async ({ client }) 
   await held.release();
   await Promise.all(waiters);
   assert.deepEqual(order, ["first", "second"]);
-});
-
-scenario("a lock works with a node that cannot keep a waiter's place", async ({ proxy }) => {
-  const { client } = await proxy(
-    ({ url }, response) =>
-      url.includes("keep_place") &&
-      response.writeHead(400).end(JSON.stringify(problem("invalid", 400))),
-  );
-  assert.ok(await client.withLock("old/a", ({ token }) => token));
 });
 
 /** A proxy that loses the answer to the first grant, and adds that lease to `lost`. */

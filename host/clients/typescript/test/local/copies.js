@@ -9,7 +9,7 @@ import { pathToFileURL } from "node:url";
 
 import * as quorate from "quorate";
 
-import { buffered, cluster, fail, scenario, wake } from "./support.js";
+import { buffered, cluster, fail, paused, scenario, wake } from "./support.js";
 
 async function loadCopy() {
   const folder = mkdtempSync(join(tmpdir(), "quorate-copy-"));
@@ -54,8 +54,7 @@ scenario("a worker understands another copy", async ({ client, serve, settings }
   assert.equal((await client.run("defer", "", { attempts: 1 })).text, "true");
   assert.equal((await client.run("payload")).text, "bytes");
   const id = await client.submit("locked");
-  await wake(client, id, "go", "done");
-  assert.equal((await client.result(id)).text, "done");
+  assert.match((await paused(client, id)).error, /"go" is under the lock "lock"/);
 });
 
 scenario("a cause that was recorded under a minified name keeps its class", async (context) => {

@@ -9,6 +9,7 @@ import { ConflictError, Job } from "quorate";
 import { internal, LIBRARY } from "./internals.js";
 
 const { Engine } = await internal("workflow/engine.js");
+const { FailureMode } = await internal("workflow/failure-mode.js");
 const { Scope, Suspended } = await internal("workflow/scope.js");
 
 /** The cluster's part for one turn, as far as these tests need it. */
@@ -78,7 +79,7 @@ class MemoryHost {
 }
 
 /** Runs one attempt on a new engine, so that only the host carries anything over. */
-async function attempt(host, number, handler, { hasLevel27 = true } = {}) {
+async function attempt(host, number, handler, settings = {}) {
   const job = new AbortController();
   const lease = {
     task: "t1",
@@ -86,8 +87,9 @@ async function attempt(host, number, handler, { hasLevel27 = true } = {}) {
     attempt: number,
     trace: "0",
     turn: { capability: "shop", session: "ada" },
-    hasLevel27,
+    failureMode: new FailureMode(undefined, true),
     lose: (reason) => job.abort(reason),
+    ...settings,
   };
   host.token = lease.token;
 
@@ -104,16 +106,6 @@ async function attempt(host, number, handler, { hasLevel27 = true } = {}) {
 }
 
 const valuesOf = (events) => events.map(({ data }) => JSON.parse(data));
-
-test("below feature level 27, an append fails and sends nothing", async () => {
-  async function handler({ state }) {
-    const message = /`job.state.append` needs feature level 27/;
-    assert.throws(() => state.append("log", 1), { kind: "unsupported", message });
-    state.set("count", 1);
-  }
-  const { effects } = await attempt(new MemoryHost(), 1, handler, { hasLevel27: false });
-  assert.deepEqual(effects, { state: { count: { base64: btoa("1") } } });
-});
 
 test("a workflow suspends and replays on a host in memory", { timeout: 60_000 }, async () => {
   const host = new MemoryHost();
@@ -151,11 +143,20 @@ test("a workflow suspends and replays on a host in memory", { timeout: 60_000 },
   assert.equal(outcome, 8);
   assert.deepEqual(ran, ["quote", "pay"]);
   assert.deepEqual(valuesOf([...host.events, ...effects.events]), ["started", "quoting", "done"]);
-  assert.deepEqual(effects.state, { paid: { base64: btoa("8") } });
+  assert.deepEqual(effects.state, { paid: { base64: btoa("8") }, "$types/paid": null });
 
-  // A slow machine may also note that a step is running.
-  const names = [...host.entries.keys()].filter((name) => !name.startsWith("$running/"));
+  // Notes describe the events, and on a slow machine also a running step.
+  const names = [...host.entries.keys()].filter((name) => !/^\$(running|events)\//.test(name));
   assert.deepEqual(names, ["quote", "cool-off", "pay"]);
+});
+
+test("a sandbox notes a run's first step before it starts", { timeout: 60_000 }, async () => {
+  const host = new MemoryHost();
+  const running = () => [...host.entries.keys()].filter((name) => name.startsWith("$running/"));
+  const handler = async (job) => [await job.step("first", running), await job.step("next", running)];
+
+  const { outcome } = await attempt(host, 1, handler, { notesFirstStep: true });
+  assert.deepEqual(outcome, [["$running/first"], ["$running/first"]]);
 });
 
 test("the engine gives up a lease that its host refuses", { timeout: 60_000 }, async () => {
@@ -206,7 +207,7 @@ test("the engine imports nothing that does I/O", () => {
   }
   assert.deepEqual(graph.get("node:async_hooks"), ["async-context.js"]);
 
-  // Globals need no import. Only the warnings about a program's arguments use one.
+  // Globals need no import.
   const own = [...graph.keys()].filter((module) => module.endsWith(".js"));
-  assert.deepEqual(own.filter((module) => GLOBAL_IO.test(codeOf(module))), ["warnings.js"]);
+  assert.deepEqual(own.filter((module) => GLOBAL_IO.test(codeOf(module))), []);
 });

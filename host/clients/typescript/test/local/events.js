@@ -127,7 +127,7 @@ scenario("a write of many events may take longer", async ({ client, serve, proxy
     return response.writeHead(400).end(JSON.stringify(problem("invalid", 400)));
   });
   const talk = (job) => job.step("model", () => range(10_000).forEach(() => job.emit(0)));
-  serve({ talk }, { url });
+  serve({ talk }, { url, onFailure: "fail" });
 
   await client.wait(await client.submit("talk"));
   assert.equal(writes, 1);
@@ -228,7 +228,7 @@ scenario("a node that refuses events or sends fails the task", async ({ client, 
     inside: (job) => job.all(range(2).map((n) => job.step(`${n}`, () => job.emit(n)))),
     sender: (job) => job.send("tell", "chat", "a"),
   };
-  const worker = serve(handlers, { url });
+  const worker = serve(handlers, { url, onFailure: "fail" });
 
   for (const capability of Object.keys(handlers)) {
     const [end] = await all(client.events(await client.submit(capability)));

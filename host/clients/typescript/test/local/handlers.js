@@ -75,11 +75,12 @@ scenario("a reason has the error's class, frames and cause", async ({ client, se
   assert.match((await run(client, "big")).error, /cannot encode the BigInt 1n at \$\.total as/);
 });
 
-scenario("the default handler depends on the kind of job", async ({ client, serve }) => {
+scenario("a leader with several handlers needs a capability", async ({ client, serve }) => {
   serve({ zebra: () => "zebra", ant: () => "ant" }, { swarms: ["herd"] });
-  assert.equal((await run(client, [])).result.text, "zebra");
   await until(() => client.swarmLeader("herd"));
-  assert.equal((await client.callLeader("herd", "", patient)).text, "ant");
+  await assert.rejects(client.callLeader("herd", "", patient), /names no capability/);
+  const reply = await client.callLeader("herd", "", { ...patient, capability: "zebra" });
+  assert.equal(reply.text, "zebra");
 });
 
 scenario("a blocked event loop is named", async ({ client, serve, warnings }) => {

@@ -13,8 +13,8 @@ async function writeTogether({ client, proxy, serve }, count, hasStep, intercept
   const sent = [];
   const { url } = await proxy((request, response, body) => {
     const { writes, entries } = body.length > 0 ? JSON.parse(body) : {};
-    if (writes || entries) sent.push(`${request.url.split("/").at(-1)} ${writes?.length ?? 1}`);
-    return writes && intercept(request, response, body);
+    if (writes?.length || entries) sent.push(`${request.url.split("/").at(-1)} ${writes?.length ?? 1}`);
+    return writes?.length > 0 && intercept(request, response, body);
   });
 
   const together = gate();
@@ -49,10 +49,10 @@ scenario("steps share an exchange with the results of other tasks", async (conte
   assert.match((await writeTogether(context, 8, isOdd)).join(), /^exchange (4|3,journal 1)$/);
 });
 
-scenario("an older node gets steps and results in a batch each", async (context) => {
-  const older = ({ url }, response) => url.endsWith("/exchange") && refuse(response, "invalid", 400);
-  const sent = await writeTogether(context, 8, isOdd, older);
-  assert.match(sent.join(), /^exchange (\d),(journal 1,)?tasks:journal \1$/);
+scenario("the steps of a refused exchange take their own route", async (context) => {
+  const refuseWrites = (_request, response) => refuse(response, "invalid", 400);
+  const sent = await writeTogether(context, 8, isOdd, refuseWrites);
+  assert.match(sent.join(), /^exchange \d(,journal 1){4}$/);
 });
 
 scenario("a batch of steps whose answer is lost repeats no step", async (context) => {

@@ -60,16 +60,13 @@ scenario("a write whose answer is lost is applied once", async ({ proxy }) => {
   assert.deepEqual(sent, ["key", "1.1", "2.1", "1.1", "3.3", "key"]);
 });
 
-scenario("writes have keys without an offer, and after a refusal", async ({ proxy }) => {
-  const { client, sent } = await recording(proxy, (request, response) => {
-    if (sequenceOf(request)) return refuse(response, "invalid", 400);
-    return response.writeHead(200, sent.length === 2 ? { "quorate-sequence": "1" } : {}).end(PUT);
-  });
+scenario("writes have keys until a node offers numbers", async ({ proxy }) => {
+  const { client, sent } = await recording(proxy, (_request, response) =>
+    response.writeHead(200, sent.length === 2 ? { "quorate-sequence": "1" } : {}).end(PUT),
+  );
 
-  for (const n of range(2)) await client.put("a", n);
-  await assert.rejects(client.put("a", ""), { kind: "invalid" });
-  await client.put("a", "");
-  assert.deepEqual(sent, ["key", "key", "1.1", "key"]);
+  for (const n of range(3)) await client.put("a", n);
+  assert.deepEqual(sent, ["key", "key", "1.1"]);
 });
 
 scenario("a client that was idle starts a new sequence", async ({ proxy }) => {

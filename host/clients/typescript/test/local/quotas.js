@@ -29,14 +29,17 @@ scenario("a child inherits or names its fairness key", async ({ client, serve })
   assert.deepEqual(keys, ["a", "b", "none"]);
 });
 
-scenario("unset fields are not sent, because older nodes reject them", async ({ proxy }) => {
-  const bodies = [];
-  const { client } = await proxy((_request, _response, body) => void bodies.push(body));
-  await client.submit("work", "", { fairnessKey: null });
-  await client.addSchedule("plain", "@daily", "work", "", { overlap: null });
-  for (const stored of [null, {}]) await client.setQuota("plain", { running: 1, stored });
-  assert.match(bodies.join(), /@daily/);
-  assert.doesNotMatch(bodies.join(), /fairness_key|overlap|stored/);
+scenario("null and empty options are unset", async ({ client }) => {
+  const id = await client.submit("work", "", { fairnessKey: null });
+  assert.equal(fairnessKeyOf(await client.task(id)), undefined);
+
+  const schedule = await client.addSchedule("plain", "@daily", "work", "", { overlap: null });
+  assert.equal(schedule.overlap, "allow");
+
+  for (const stored of [null, {}]) {
+    await client.setQuota("plain", { queue: "q", running: 1, stored });
+    assert.equal((await client.quota("plain")).quota.stored, undefined);
+  }
 });
 
 scenario("a quota is set, replaced and removed", async ({ client }) => {

@@ -82,9 +82,8 @@ scenario("a refused report is logged once, and reports fail over", async (tools)
     if (isDown) return response.destroy();
     if (!request.url.endsWith("/metrics")) return false;
 
-    // A node that is too old to take metrics.
     refused++;
-    return response.writeHead(404).end(JSON.stringify(problem("not-found", 404)));
+    return response.writeHead(400).end(JSON.stringify(problem("invalid", 400)));
   });
 
   serve({ work }, { url: [url, cluster.url], metrics: () => ({ n: 1 }) });
@@ -94,7 +93,7 @@ scenario("a refused report is logged once, and reports fail over", async (tools)
   isDown = true;
   cut();
   await reported(client, { n: 1 });
-  assert.equal(warnings.filter((text) => /report metrics: NotFoundError/.test(text)).length, 1);
+  assert.equal(warnings.filter((text) => /report metrics: QuorateError/.test(text)).length, 1);
 });
 
 scenario("the balancer sees the inputs of calls", async ({ client, serve }) => {

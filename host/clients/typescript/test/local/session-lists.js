@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 
 import { PermanentError } from "quorate";
 
-import { buffered, cluster, fail, gate, patient, paused, range, refuse } from "./support.js";
+import { buffered, cluster, fail, gate, patient, paused, range } from "./support.js";
 import { scenario, turns, waiting, wake } from "./support.js";
 
 /** A handler whose message is the index of the function to run. */
@@ -32,7 +32,7 @@ scenario("a turn sees its appends, which fold into its other changes", async (co
     assert.deepEqual(await state.keys(), ["__proto__", "deleted", "log", "replaced", "set"]);
     await step("write", () => assert.throws(() => state.append("log", 1), /changes the state/));
     assert.throws(() => state.append("", 1), PermanentError);
-    for (const value of [undefined, NaN, new Map()]) {
+    for (const value of [undefined, Symbol("s"), new WeakMap()]) {
       assert.throws(() => state.append("bad", value), PermanentError);
     }
   }
@@ -93,14 +93,45 @@ scenario("a turn on a 1 MB history sends and receives under 10 KB", async (conte
 
   await run(client, session, 0);
   const whole = sent();
-  assert.ok(whole.length > 1_000_000 && !whole.includes('"append"'));
+  assert.ok(whole.length > 1_000_000 && !whole.includes('"append":{"history"'));
 
   assert.deepEqual((await run(client, session, 1)).json(), [998, 999, 1_000]);
   await worker.stop();
   const { length } = sent();
   assert.ok(length > 1_000 && length < 10_000, `sent ${length} bytes`);
-  assert.ok(reads.length === 1 && reads[0].length < 10_000);
+  // The first read finds that the list has no types.
+  assert.equal(reads.length, 2);
+  assert.ok(reads.join().length < 10_000);
   assert.deepEqual(await session.state("history"), range(1_001).map(kilobyte));
+});
+
+scenario("saving after each of 100 items of 8 kB sends about 1 MB", async (context) => {
+  const { client, serve, proxy } = context;
+  let sent = 0;
+  const { url } = await proxy((_request, _response, body) => {
+    sent += body.length;
+    return false;
+  });
+  const items = range(100).map((number) => `${number}`.padEnd(8_000));
+  async function append({ state }) {
+    for (const item of items) {
+      state.append("log", item);
+      await state.save();
+    }
+  }
+  async function setAndAppend(job) {
+    job.state.set("log", []);
+    await append(job);
+  }
+  serve({ a: script(append, setAndAppend) }, { url });
+  const session = client.session("a", "a");
+
+  for (const index of [0, 1]) {
+    sent = 0;
+    await run(client, session, index);
+    assert.ok(sent > 800_000 && sent < 1_200_000, `sent ${sent} bytes`);
+    assert.deepEqual(await session.state("log"), items);
+  }
 });
 
 scenario("many appends in one turn become a blob", async ({ client, serve }) => {
@@ -168,7 +199,7 @@ scenario("an append to another value fails or pauses only its turn", async (cont
   const [body] = handler.session;
   const bodies = [];
   const { url } = await proxy((_request, _response, body) => void bodies.push(String(body)));
-  const handlers = { a: handler, pausing: turns(body, { onFailure: "pause" }) };
+  const handlers = { a: turns(body, { onFailure: "fail" }), pausing: handler };
   const worker = serve(handlers, { url, concurrency: names.length });
 
   const sessions = names.map((name) => client.session("a", name));
@@ -262,18 +293,4 @@ scenario("a client reads the last items, and a bad count is refused", async (con
   await assert.rejects(session.state("log", [], { lats: 1 }), invalid);
   await assert.rejects(session.state("log", [], 2), invalid);
   for (const last of badCounts) await assert.rejects(session.state("log", [], { last }), invalid);
-});
-
-scenario("a turn reads the last items from a node that refuses `last`", async (context) => {
-  const { client, serve, proxy } = context;
-  const { url } = await proxy(
-    (request, response) => request.url.includes("last=") && refuse(response, "invalid", 400),
-  );
-  const setUp = (job) => job.state.set("log", range(100).map(kilobyte));
-  const worker = serve({ a: script(setUp, (job) => job.state.get("log", [], { last: 1 })) }, { url });
-  const session = client.session("a", "a");
-
-  await run(client, session, 0);
-  assert.deepEqual((await run(client, session, 1)).json(), [kilobyte(99)]);
-  await worker.stop();
 });

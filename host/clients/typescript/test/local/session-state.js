@@ -27,7 +27,7 @@ scenario("a turn sees its own changes, and a failed one makes none", async ({ cl
     for (const key of ["", "k".repeat(257), "\ud800", 1]) {
       assert.throws(() => state.set(key, 1), PermanentError);
     }
-    for (const value of [undefined, NaN, new Map()]) {
+    for (const value of [undefined, Symbol("s"), new WeakMap()]) {
       assert.throws(() => state.set("bad", value), PermanentError);
     }
   }
@@ -95,7 +95,7 @@ scenario("a refused completion fails its turn", async ({ client, serve, proxy })
   });
   const refused = (job) => job.state.set("refused", 1);
   const tooMany = (job) => range(4_097).forEach((n) => job.state.set(`${n}`, n));
-  const worker = serve({ a: script(refused, tooMany) }, { url });
+  const worker = serve({ a: script(refused, tooMany) }, { url, onFailure: "fail" });
   const session = client.session("a", "a");
 
   for (const index of range(2)) {

@@ -159,11 +159,11 @@ scenario("a step whose worker has died is in doubt", async ({ client, serve }) =
   assert.deepEqual((await client.result(id, patient)).json(), ["charge"]);
 });
 
-scenario("a cancel without grace aborts an interruptible step too", async ({ client, serve }) => {
+scenario("a cancel that ends a run at once aborts an interruptible step too", async ({ client, serve }) => {
   const aborted = gate();
   async function model(job, signal) {
     signal.addEventListener("abort", aborted.open);
-    await client.cancel(job.id);
+    await client.cancel(job.id, { graceMs: 0 });
     await new Promise(() => {});
   }
   serve({ ask: (job) => job.step("model", (signal) => model(job, signal), interruptible) });

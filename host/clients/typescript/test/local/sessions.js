@@ -53,7 +53,7 @@ scenario("a session is listed, configured and deleted", async ({ client, serve, 
 
   await assert.rejects(session.delete(), ConflictError);
   await session.delete({ force: true });
-  assert.equal((await client.task(late)).state, "cancelled");
+  await assert.rejects(client.task(late), NotFoundError);
   assert.deepEqual(await session.state(), {});
   await assert.rejects(all(session.events({ after: info.offset })), { status: 410 });
 
@@ -160,7 +160,7 @@ scenario("the next turn cancels a cancelled turn's handler", async ({ client, se
   const second = await session.send(2);
 
   await started.opened;
-  await client.cancel(first);
+  await client.cancel(first, { graceMs: 0 });
   assert.equal((await client.result(second)).json(), true);
   await worker.stop();
   assert.deepEqual(await session.state(), {});
@@ -186,7 +186,7 @@ scenario("a name with dots never reaches another session or key", async ({ clien
   for (const name of [".", ".."]) {
     await client.put(name, "kept");
     const other = client.session("chat", `/${name}`);
-    await other.send("hello");
+    await assert.rejects(other.send("hello"), { kind: "invalid" });
     await assert.rejects(other.delete({ force: true }), { kind: "invalid" });
     await assert.rejects(client.delete(`/${name}`), { kind: "invalid" });
     assert.equal((await client.get(name)).text, "kept");

@@ -4,7 +4,7 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { createServer, request as forward } from "node:http";
 import { after, mock, test } from "node:test";
-import { setTimeout } from "node:timers/promises";
+import { setImmediate, setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 
 import { LocalCluster } from "quorate/testing";
@@ -79,6 +79,30 @@ export const paused = (client, id) =>
     const task = await client.task(id);
     return task.run?.paused && task;
   });
+
+/** Waits until a run has paused or ended, and returns its task. */
+export const halted = (client, id) =>
+  until(async () => {
+    const task = await client.task(id);
+    return (task.run?.paused || task.finished) && task;
+  });
+
+/** `paused`, or else the task's state. */
+export const statusOf = ({ run, state }) => (run?.paused ? "paused" : state);
+
+/** Returns the process warnings that `body` causes. It gets the list, which grows meanwhile. */
+export async function warningsOf(body) {
+  const texts = [];
+  const listener = ({ name, message }) => name === "QuorateWarning" && texts.push(message);
+  process.on("warning", listener);
+  try {
+    await body(texts);
+    await setImmediate();
+  } finally {
+    process.off("warning", listener);
+  }
+  return texts;
+}
 
 /** The values that a reader of a task's events keeps. */
 export async function shown(client, id) {

@@ -155,10 +155,10 @@ scenario("a schedule submits its task", async ({ client }) => {
 
 scenario("a cron expression that is probably misread gives a warning", async ({ client }) => {
   const warned = once(process, "warning");
-  await client.addSchedule("slow", "*/90 * * * *", "a", "", { paused: true });
+  await client.addSchedule("slow", "*/45 * * * *", "a", "", { paused: true });
   const [{ name, message }] = await warned;
   assert.equal(name, "QuorateWarning");
-  assert.match(message, /^schedule slow: .*@every 90m/);
+  assert.match(message, /^schedule slow: .*@every 45m/);
 });
 
 scenario("a listing and a tree report the tasks that they skipped", async ({ proxy }) => {
@@ -194,10 +194,12 @@ scenario("waits for results share a connection", async ({ client, serve, proxy }
 });
 
 scenario("a wait ends although a proxy keeps its stream open", async ({ proxy }) => {
+  const id = "t0000000000000001";
   const { client } = await proxy((_request, response) => {
+    const ended = { id, task: { id, state: "cancelled" } };
     response.writeHead(200, { "content-type": "text/event-stream" });
-    response.write('event: task\ndata: {"id": "t1", "state": "cancelled"}\n\n');
+    response.write(`event: task\ndata: ${JSON.stringify(ended)}\n\n`);
     return true;
   });
-  assert.equal((await client.wait("t1")).state, "cancelled");
+  assert.equal((await client.wait(id)).state, "cancelled");
 });

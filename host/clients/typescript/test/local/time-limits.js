@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { setTimeout } from "node:timers/promises";
 
-import { RetryLater, TimedOutError, UnavailableError } from "quorate";
+import { RetryLater, TimedOutError, UnavailableError, Worker } from "quorate";
 
 import { scenario, until } from "./support.js";
 
@@ -40,6 +40,24 @@ scenario("every option for a duration takes those spellings", async ({ client })
 
   assert.equal(new RetryLater("1m30s").delayMs, 90_000);
   await assert.rejects(client.wait(id, { timeoutMs: "20ms" }), /has not ended after 20 ms/);
+});
+
+scenario("a duration that is none is an error", async ({ client }) => {
+  const id = await client.submit("nobody");
+  const uses = {
+    drainTimeoutMs: async (ms) => new Worker({ drainTimeoutMs: ms }),
+    runTimeoutMs: (ms) => client.submit("nobody", "", { runTimeoutMs: ms }),
+    backoffMs: (ms) => client.submit("nobody", "", { backoffMs: ms }),
+    timeoutMs: (ms) => client.result(id, { timeoutMs: ms }),
+    graceMs: (ms) => client.cancel(id, { graceMs: ms }),
+  };
+
+  for (const [name, use] of Object.entries(uses)) {
+    for (const value of [false, true, NaN, "5000", "a minute", []]) {
+      await assert.rejects(use(value), { message: new RegExp(`^\`${name}\` must be`) }, name);
+    }
+  }
+  await assert.rejects(client.submit("nobody", "", { deadline: 0 }), /`deadline` must be/);
 });
 
 scenario("a time limit covers every request of an operation", async ({ client, serve, proxy }) => {

@@ -13,6 +13,12 @@ const naming = (text) => (error) => {
 };
 
 scenario("a value that is refused is named with its path", async ({ client }) => {
+  class Money {
+    #cents = 1;
+    get cents() {
+      return this.#cents;
+    }
+  }
   const cycle = { list: [] };
   cycle.list.push(cycle);
   for (const [value, text] of [
@@ -30,20 +36,19 @@ scenario("a value that is refused is named with its path", async ({ client }) =>
     [[/x/], "a RegExp at $[0] "],
     [[Symbol("s")], "Symbol(s) at $[0] "],
     [() => 1, "a function at $ "],
+    [{ price: new Money() }, "an instance of Money at $.price "],
+    [[Object(1n)], "the BigInt 1n at $[0] "],
     [cycle, "a circular reference at $.list[0] "],
   ]) {
     await assert.rejects(client.gossipPut("a", value), naming(text));
+    await assert.rejects(client.put("a", value), naming(text));
   }
   assert.equal(await client.gossipGet("a"), undefined);
-
-  // Other methods refuse only what has no JSON at all.
-  for (const value of [[1n], [Object(1n)], () => 1, Symbol("s"), cycle]) {
-    await assert.rejects(client.put("a", value), naming("cannot encode"));
-  }
+  assert.equal(await client.get("a"), undefined);
 });
 
 scenario("every input is checked", async ({ client }) => {
-  const bad = { score: 1n };
+  const bad = { score: NaN };
   for (const send of [
     () => client.submit("a", bad),
     () => client.submitMany("a", ["good", bad]),
@@ -54,6 +59,11 @@ scenario("every input is checked", async ({ client }) => {
     () => client.broadcast("a", bad),
     () => client.addSchedule("a", "@daily", "a", bad),
     () => client.gossipPut("a", bad),
+    () => client.put("a", bad),
+    () => client.run("a", bad, { timeoutMs: 1_000 }),
+    () => client.signal("t0000000000000001", "a", bad),
+    () => client.session("a", "a").send(bad),
+    () => client.session("a", "a").signal("a", bad),
     () => client.txn([], [bad]),
     () => client.request("POST", "/v1/tasks", bad),
   ]) {
@@ -62,6 +72,14 @@ scenario("every input is checked", async ({ client }) => {
   const labels = new Map([["a", "b"]]);
   await assert.rejects(client.submitMany("a", [""], { labels }), naming("a Map at $.labels "));
   assert.deepEqual(await all(client.tasks()), []);
+});
+
+scenario("a result that JSON would lose fails its attempt", async ({ client, serve }) => {
+  serve({ stock: () => ({ stock: new Map([["pens", 3]]) }) });
+
+  const task = await client.wait(await client.submit("stock", "", { attempts: 1 }), patient);
+  assert.match(task.error, /cannot encode a Map at \$\.stock /);
+  await assert.rejects(client.call("stock", "", patient), /cannot encode a Map at \$\.stock /);
 });
 
 scenario("other values keep their JSON", async ({ client }) => {
@@ -81,10 +99,8 @@ scenario("other values keep their JSON", async ({ client }) => {
 
 test("JSON may start with a byte order mark", () => {
   const text = '\ufeff{"a": "é"}';
-  const utf16 = () => Buffer.from(text, "utf16le");
-  for (const data of [Buffer.from(text), utf16(), utf16().swap16()]) {
-    assert.deepEqual(new Payload(data).json(), { a: "é" });
-  }
+  assert.deepEqual(new Payload(Buffer.from(text)).json(), { a: "é" });
+  assert.throws(() => new Payload(Buffer.from(text, "utf16le")).json(), /utf-8/);
   assert.equal(new Payload(Buffer.from(text)).text, text);
 });
 

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 
 import { NotFoundError, PermanentError, TaskFailedError, TimedOutError } from "quorate";
 
-import { all, buffered, gate, patient, problem, range, refuse, scenario, until } from "./support.js";
+import { buffered, gate, patient, problem, range, refuse, scenario, until } from "./support.js";
 
 const WAIT = "/v1/tasks:wait";
 const LANES = 14;
@@ -15,7 +15,10 @@ const ended = (id) => event("task", { id, task: { id, state: "completed" } });
 /** Stands in for a node, and leaves each wait open for the test to answer. */
 async function heldWaits(proxy, { buffers = false } = {}) {
   const requests = [];
-  const { client } = await proxy((_request, response, body) => {
+  const { client } = await proxy((request, response, body) => {
+    // On a busy machine, the client also asks whether its node is alive.
+    if (request.method !== "POST") return false;
+
     response.writeHead(200, { "content-type": "text/event-stream" });
     if (buffers) response.flushHeaders();
     else response.write(":\n\n");
@@ -50,7 +53,26 @@ scenario("shared waits keep their own results and errors", async ({ client, prox
   serve({ echo: (job) => job.data }, { concurrency: 50 });
   const values = (await results).map((result) => result.json());
   assert.deepEqual(values, [...range(50), 0]);
-  assert.deepEqual(routes, new Set([WAIT, "/v1/tasks/t1/watch"]));
+
+  // A task is also read to explain a timeout or a long wait.
+  for (const id of ids) routes.delete(`/v1/tasks/${id}`);
+  assert.deepEqual(routes, new Set([WAIT, "/v1/tasks/t1"]));
+});
+
+scenario("another spelling of an id joins the shared request", async ({ proxy }) => {
+  const id = idOf(10);
+  const spelled = id.toUpperCase();
+  const { client } = await proxy(({ url }, response, body) => {
+    if (url === `/v1/tasks/${spelled}`) return response.end(JSON.stringify({ id, state: "queued" }));
+    return response.end(JSON.parse(body).ids.map(ended).join(""));
+  });
+  assert.deepEqual(await client.wait(spelled), { id, state: "completed" });
+});
+
+scenario("a refused request fails each of its waits", async ({ proxy }) => {
+  const { client } = await proxy((_request, response) => refuse(response, "forbidden", 403));
+  const waits = range(2).map((n) => client.wait(idOf(n)));
+  await Promise.all(waits.map((wait) => assert.rejects(wait, { kind: "forbidden" })));
 });
 
 scenario("waits that began one by one gather in one request", async ({ proxy }) => {
@@ -95,7 +117,7 @@ scenario("a wait fails once an outage outlasts the client's timeout", async ({ p
 
 scenario("a proxy that buffers does not tie one wait to another", async ({ client, proxy }) => {
   const relay = await proxy(async (request, response, body) => {
-    const isLong = JSON.parse(body).wait_ms > 1_000;
+    const isLong = request.url === WAIT && JSON.parse(body).wait_ms > 1_000;
     return isLong || (await buffered(request, body)).send(response);
   });
   const ids = await client.submitMany("unserved", range(2));
@@ -170,18 +192,4 @@ scenario("many or slow runs share requests", async ({ proxy, serve }) => {
   assert.deepEqual(await results, range(20));
   // Four are held, one goes at once, and the rest share a batch.
   assert.equal(submissions.length, 6);
-});
-
-scenario("an older node is asked once for each kind of wait", async ({ proxy, serve }) => {
-  let refusals = 0;
-  const { client } = await proxy(({ url }, response) => {
-    if (url !== WAIT && !url.includes("wait_ms")) return false;
-    refusals++;
-    return url === WAIT ? refuse(response, "not-found", 404) : refuse(response, "invalid", 400);
-  });
-  serve({ echo: (job) => job.data });
-
-  for (const n of range(3)) assert.equal((await client.run("echo", n)).json(), n);
-  assert.equal(refusals, 2);
-  assert.equal((await all(client.tasks())).length, 3);
 });

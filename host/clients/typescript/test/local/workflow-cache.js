@@ -84,7 +84,7 @@ scenario("a retry from a step invalidates the cached journal", async ({ client, 
   const id = await client.submit("long");
   await wake(client, id, "accept");
   await waiting(client, id, "close");
-  await client.cancel(id);
+  await client.cancel(id, { graceMs: 0 });
   await client.retry(id, { from: "quote" });
   await wake(client, id, "close");
   assert.equal((await client.result(id, patient)).json(), 2);
@@ -102,7 +102,7 @@ scenario("a retry drops a cached child that it spawns again", async ({ client, s
   });
   const id = await client.submit("long");
   await waiting(client, id, "part");
-  await client.cancel(id);
+  await client.cancel(id, { graceMs: 0 });
   await client.remove((await client.tree(id)).tasks[1].id);
   await client.retry(id);
   assert.equal((await client.result(id, patient)).text, "respawned");

@@ -1,7 +1,7 @@
 // Runs that continue on changed code: `patched`, divergence and `checkReplay`.
 import assert from "node:assert/strict";
 
-import { cluster, patient, range, scenario, waiting, wake } from "./support.js";
+import { cluster, halted, patient, range, scenario, statusOf, waiting, wake } from "./support.js";
 
 /** A loop over messages. `sendsMail` stands for the version of its code. */
 function inbox(effects, sendsMail) {
@@ -30,7 +30,7 @@ async function runOfOldCode(client, serve) {
 scenario("with `patched`, a new step sends one mail, not 21", async ({ client, serve }) => {
   const id = await runOfOldCode(client, serve);
   const effects = [];
-  serve({ inbox: [inbox(effects, patched), { strict: true }] });
+  serve({ inbox: inbox(effects, patched) });
   await client.signal(id, "message/20");
   await waiting(client, id, "message/21");
   assert.deepEqual(effects, ["file 20", "mail 20"]);
@@ -100,12 +100,12 @@ async function renameStep({ client, serve }, options) {
   await waiting(client, id, "go");
   name = "bill";
   await client.signal(id, "go");
-  return { effects, task: await client.wait(id, patient) };
+  return { effects, task: await halted(client, id) };
 }
-const DIVERGED = /diverged: it began "bill" without asking for the recorded "charge"/;
+const DIVERGED = /diverged: it would begin "bill" without asking for the recorded "charge"/;
 
-scenario("a divergence is one warning by default", async (context) => {
-  const { effects, task } = await renameStep(context, {});
+scenario("without `strict`, a divergence is one warning", async (context) => {
+  const { effects, task } = await renameStep(context, { strict: false });
   assert.deepEqual([task.state, effects], ["completed", ["charge", "bill"]]);
   assert.equal(context.warnings.filter((warning) => /diverged/.test(warning)).length, 1);
   assert.match(context.warnings.join("\n"), DIVERGED);
@@ -114,9 +114,9 @@ scenario("a divergence is one warning by default", async (context) => {
   assert.match(JSON.parse(note.value.text), DIVERGED);
 });
 
-scenario("a divergence stops a strict handler before the new step", async (context) => {
-  const { effects, task } = await renameStep(context, { strict: true });
-  assert.deepEqual([task.state, effects], ["dead-letter", ["charge"]]);
+scenario("a divergence stops a handler before the new step", async (context) => {
+  const { effects, task } = await renameStep(context, {});
+  assert.deepEqual([statusOf(task), effects], ["paused", ["charge"]]);
   assert.match(task.error, DIVERGED);
 });
 

@@ -5,7 +5,8 @@ import { once } from "node:events";
 import { CancelledError, ChildFailedError, PermanentError } from "quorate";
 import { RetryLater, StepFailedError } from "quorate";
 
-import { fail, patient, scenario, until, waiting } from "./support.js";
+import { internal } from "./internals.js";
+import { fail, patient, paused, scenario, until, waiting } from "./support.js";
 
 const FAULT = { type: "urn:quorate:problem:internal", status: 500, detail: "a bug" };
 
@@ -29,6 +30,32 @@ scenario("a caught step failure is recorded", async ({ client, serve }) => {
     [true, "RangeError: run 3", "RangeError"],
     [true, "RangeError: run 3", "RangeError"],
   ]);
+});
+
+scenario("a redacted step failure is the same in every replay", async ({ client, serve }) => {
+  const { redaction } = await internal("workflow/cause.js");
+  const caught = [];
+  serve({
+    async careful(job) {
+      const refusal = Object.assign(new RangeError("bad key sk-123"), { key: "sk-123" });
+      await job.step("pay", () => fail(refusal)).catch(({ reason, cause }) => {
+        caught.push([reason, cause instanceof RangeError, cause.message, cause.key]);
+      });
+      await job.waitForSignal("go");
+    },
+  });
+
+  redaction.apply = async (cause) => cause.replaceAll("sk-123", "[redacted]");
+  try {
+    const id = await client.submit("careful");
+    await waiting(client, id, "go");
+    await client.signal(id, "go");
+    await client.result(id, patient);
+  } finally {
+    delete redaction.apply;
+  }
+  const seen = ["RangeError: bad key [redacted]", true, "bad key [redacted]", "[redacted]"];
+  assert.deepEqual(caught, [seen, seen]);
 });
 
 scenario("failures that two branches catch together are recorded", async ({ client, serve }) => {
@@ -56,14 +83,14 @@ scenario("a result that is not JSON reaches no catch", async ({ client, serve })
   serve({
     async careful(job) {
       await job
-        .step("map", () => (runs++, new Map()), { retries: 2, backoffMs: 1 })
+        .step("map", () => (runs++, new WeakMap()), { retries: 2, backoffMs: 1 })
         .catch((error) => caught.push(error instanceof StepFailedError));
       await job.sleep("pause", 1);
     },
   });
-  const task = await client.wait(await client.submit("careful"), patient);
-  assert.match(task.error, /cannot record the result of the step "map": .*a Map/);
-  assert.deepEqual([task.state, runs, caught], ["dead-letter", 1, []]);
+  const task = await paused(client, await client.submit("careful"));
+  assert.match(task.error, /"map" failed: its result cannot be stored: .*WeakMap/);
+  assert.deepEqual([task.run.until_retry, runs, caught], [true, 1, []]);
 });
 
 scenario("a fault of the cluster fails only the attempt", async ({ client, serve, proxy }) => {
@@ -161,7 +188,9 @@ scenario("a cancel descends to the children that are attached", async ({ client,
   const id = await client.submit("parent", "", { labels: { batch: "1" } });
   await waiting(client, id, "attached");
   assert.equal(await client.cancelAll({ labels: { batch: "1" } }), 1);
-  const [detached, attached] = (await client.journal(id)).map(({ task }) => task);
+  const journal = await client.journal(id);
+  const childOf = (name) => journal.find((entry) => entry.name === name).task;
+  const [detached, attached] = ["detached", "attached"].map(childOf);
   assert.equal((await client.wait(attached, patient)).state, "cancelled");
   assert.equal((await client.task(detached)).state, "queued");
 });
@@ -172,7 +201,8 @@ scenario("no step starts after a write has found the lease ended", async ({ clie
   serve({
     async stubborn(job) {
       aborted = once(job.signal, "abort");
-      await job.step("first", () => client.cancel(job.id)).catch(() => ran.push("refused"));
+      const cancel = () => client.cancel(job.id, { graceMs: 0 });
+      await job.step("first", cancel).catch(() => ran.push("refused"));
       await job.step("second", () => ran.push("second")).catch(() => ran.push("refused"));
     },
   });

@@ -1,9 +1,9 @@
-// With `onFailure: "pause"`, only the application ends a run. Any other failure pauses it.
+// Only the application ends a run. Any other failure pauses it.
 import assert from "node:assert/strict";
 
 import { PermanentError, Worker } from "quorate";
 
-import { all, cluster, fail, patient, paused, range, scenario, schemaOf, turns } from "./support.js";
+import { all, fail, patient, paused, range, scenario, schemaOf, turns } from "./support.js";
 import { fewRetries, waiting, wake } from "./support.js";
 
 const pausing = { onFailure: "pause" };
@@ -15,16 +15,6 @@ scenario("bad settings are refused before the worker runs", () => {
   }
   assert.throws(() => new Worker({ onFailure: "retry" }), /`onFailure` must be "pause" or "fail"/);
   assert.throws(() => new Worker().session("a", () => 1, { onFailure: true }), /`onFailure` must/);
-});
-
-scenario("a node that lacks the options is not served silently", async ({ proxy, settings }) => {
-  const detail = "unknown field `pausing`, expected one of `name`, `slots`";
-  const problem = { type: "urn:quorate:problem:invalid", status: 400, detail };
-  const { url } = await proxy((_request, response) =>
-    response.writeHead(400).end(JSON.stringify(problem)),
-  );
-  const worker = cluster.worker({ ...settings, ...pausing, url }).task("a", () => 1);
-  await assert.rejects(worker.run(), { kind: "unsupported", message: /need feature level 27/ });
 });
 
 scenario("an outage of an hour pays one refund, and loses no message", async (context) => {
@@ -112,7 +102,7 @@ const ENDING = {
 const PAUSING = {
   "late input": async (job) => (await job.step("charge", () => 1), job.parse(amount)),
   "name twice": async (job) => (await job.step("a", () => 1), job.step("a", () => 1)),
-  "bad result": (job) => job.step("charge", () => new Map()),
+  "bad result": (job) => job.step("charge", () => new WeakMap()),
   "bad event": (job) => job.step("a", () => job.emit(undefined)).finally(() => job.sleep("b", 1)),
   recorded: (job) =>
     job.step("charge", () => fail(new Error("down"))).finally(() => job.sleep("pause", 1)),

@@ -4,7 +4,7 @@ import { setTimeout } from "node:timers/promises";
 
 import { PermanentError } from "quorate";
 
-import { fail, gate, patient, scenario, waiting, wake } from "./support.js";
+import { fail, gate, patient, paused, scenario, waiting, wake } from "./support.js";
 
 scenario("a race of signals keeps its winner", async ({ client, serve }) => {
   const effects = [];
@@ -74,8 +74,8 @@ for (const [kind, mainPath] of Object.entries(mainPaths)) {
     });
     const id = await client.submit("quote");
     await wake(client, id, "go");
-    const { state, error } = await client.wait(id, patient);
-    assert.deepEqual([state, effects], ["dead-letter", ["fallback"]]);
+    const { error } = await paused(client, id);
+    assert.deepEqual(effects, ["fallback"]);
     assert.match(error, /would begin "main", but never asked for "fallback".*native timers/);
     assert.equal((await client.tree(id)).tasks.length, 1);
   });

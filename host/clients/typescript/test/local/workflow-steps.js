@@ -5,7 +5,7 @@ import { setImmediate } from "node:timers/promises";
 
 import { PermanentError, RetryLater, TimedOutError, Worker } from "quorate";
 
-import { fail, gate, patient, scenario, schemaOf, until, wake } from "./support.js";
+import { fail, gate, halted, patient, paused, scenario, schemaOf, statusOf, until, wake } from "./support.js";
 
 const HOUR_MS = 3_600_000;
 const number = (value) => (typeof value === "number" ? value : fail(new Error("not a number")));
@@ -67,10 +67,10 @@ scenario("a recorded failure says how to retry from its step", async ({ client, 
   });
   const advice = /the store is down .*`quorate task retry ID --from upload`/;
   const id = await client.submit("publish", "", { backoffMs: 1 });
-  await assert.rejects(client.result(id, patient), advice);
+  assert.match((await paused(client, id)).error, advice);
   isDown = false;
   await client.retry(id);
-  await assert.rejects(client.result(id, patient), advice);
+  assert.match((await paused(client, id)).error, advice);
 
   await assert.rejects(client.retry(id, { from: "uplaod" }), /no step `uplaod`/);
   await client.retry(id, { from: "upload" });
@@ -113,9 +113,10 @@ scenario("a value that does not fit its schema fails once", async ({ client, ser
     ["none", {}, /`schema` must be a Standard Schema/],
     ["noneToParse", {}, /`schema` must be a Standard Schema/],
   ]) {
-    const task = await client.wait(await client.submit(capability, input), patient);
+    const task = await halted(client, await client.submit(capability, input));
     assert.match(task.error, message);
-    assert.deepEqual([task.state, task.attempts], ["dead-letter", 1]);
+    const status = capability === "step" ? "paused" : "dead-letter";
+    assert.deepEqual([statusOf(task), task.attempts], [status, 1]);
   }
 });
 
@@ -190,7 +191,7 @@ scenario("`finally` waits for the step of a cancelled task", async ({ client, se
   serve({
     async copy(job) {
       const body = async () => {
-        await Promise.all([once(job.signal, "abort"), client.cancel(job.id)]);
+        await Promise.all([once(job.signal, "abort"), client.cancel(job.id, { graceMs: 0 })]);
         await setImmediate();
         events.push("the step ends");
       };

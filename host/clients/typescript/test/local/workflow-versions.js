@@ -1,8 +1,8 @@
 // A deploy neither skips a wait nor repeats or loses an event.
 import assert from "node:assert/strict";
 
-import { buffered, cluster, patient, paused, range, scenario, shown, turns } from "./support.js";
-import { until, waiting, wake } from "./support.js";
+import { cluster, patient, paused, range, scenario, shown, turns } from "./support.js";
+import { waiting, wake } from "./support.js";
 
 /** Asks for approval above `limit`. */
 function refunds(payments, limit) {
@@ -24,65 +24,37 @@ async function deniedRefund({ client, serve }, options) {
   return id;
 }
 
-for (const onFailure of ["fail", "pause"]) {
-  scenario(`with "${onFailure}", a deploy does not pay a denied refund`, async (context) => {
-    const { client, serve, settings } = context;
-    const id = await deniedRefund(context, { onFailure, version: "v1" });
-    const payments = [];
-    const changed = serve({ chat: turns(refunds(payments, 100)) }, { onFailure, version: "v2" });
-    const { error } = await paused(client, id);
-    assert.match(error, /would begin "pay" without asking for the signal "approval"/);
-    await changed.stop();
-
-    const check = (limit) =>
-      cluster.worker(settings).session("chat", refunds(payments, limit)).checkReplay(patient);
-    assert.match((await check(100))[0].reason, /before it asks for the recorded "approval"/);
-    assert.deepEqual(await check(10), []);
-
-    serve({ chat: turns(refunds(payments, 10)) }, { onFailure, version: "v1" });
-    assert.deepEqual([(await client.result(id, patient)).text, payments], ["denied", []]);
-  });
-}
-
-scenario("below level 27, a skipped signal defers and a save fails", async (context) => {
-  const { client, serve, proxy } = context;
-  const id = await deniedRefund(context, {});
-  const { url } = await proxy(async (request, response, body) => {
-    if (!request.url.includes("/exchange") || JSON.parse(body).max_leases === 0) return false;
-    delete request.headers["quorate-push-ms"];
-    const work = JSON.parse((await buffered(request, body)).text);
-    for (const grant of work.leases ?? []) delete grant.feature_level;
-    const headers = { "content-type": "application/json", "quorate-trace": "0".repeat(32) };
-    response.writeHead(200, headers).end(JSON.stringify(work));
-    return true;
-  });
+scenario("a deploy does not pay a denied refund, and a rollback resumes it", async (context) => {
+  const { client, serve, settings } = context;
+  const id = await deniedRefund(context, { version: "v1" });
   const payments = [];
-  const save = (job) => job.state.save().catch(({ kind }) => kind);
-  const worker = serve({ chat: turns(refunds(payments, 100)), save: turns(save) }, { url });
+  const changed = serve({ chat: turns(refunds(payments, 100)) }, { version: "v2" });
+  const { error } = await paused(client, id);
+  assert.match(error, /would begin "pay" without asking for the signal "approval"/);
+  await changed.stop();
 
-  const task = await until(async () => {
-    const current = await client.task(id);
-    return current.state === "retrying" && current;
-  });
-  assert.deepEqual([task.run?.paused, task.failures, payments], [undefined, 0, []]);
-  assert.match(JSON.stringify(await client.why(id)), /without asking for the signal/);
+  const check = (limit) =>
+    cluster.worker(settings).session("chat", refunds(payments, limit)).checkReplay(patient);
+  assert.match((await check(100))[0].reason, /before it asks for the recorded "approval"/);
+  assert.deepEqual(await check(10), []);
 
-  const saving = await client.session("save", "a").send();
-  assert.equal((await client.result(saving, patient)).text, "unsupported");
-  await worker.stop();
+  serve({ chat: turns(refunds(payments, 10)) }, { version: "v1" });
+  assert.deepEqual([(await client.result(id, patient)).text, payments], ["denied", []]);
 });
 
-scenario("a skipped sleep pauses only with the option", async ({ client, serve, skipTime }) => {
-  const slept = new Set();
-  async function order(job) {
-    if (!slept.has(job.id)) await (slept.add(job.id), job.sleep("cool-off", "1h"));
-  }
-  serve({ strict: [order, { strict: true }], pausing: [order, { onFailure: "pause" }] });
-  const strict = await client.submit("strict");
-  const pausing = await client.submit("pausing");
+scenario('with "fail", a denied refund is a dead letter', async (context) => {
+  const { client, serve } = context;
+  const id = await deniedRefund(context, { onFailure: "fail" });
+  const payments = [];
+  serve({ chat: turns(refunds(payments, 100)) }, { onFailure: "fail" });
+  assert.deepEqual([(await client.wait(id, patient)).state, payments], ["dead-letter", []]);
+});
+
+scenario("a handler cannot end without its sleep", async ({ client, serve, skipTime }) => {
+  serve({ order: (job) => job.attempt > 1 || job.sleep("cool-off", "1h") });
+  const id = await client.submit("order");
   await skipTime("1h");
-  assert.equal((await client.wait(strict, patient)).state, "completed");
-  const { error } = await paused(client, pausing);
+  const { error } = await paused(client, id);
   assert.match(error, /would end without asking for the sleep "cool-off"/);
 });
 
@@ -165,7 +137,7 @@ scenario("an event added before a save repeats none after it", async ({ client, 
   assert.deepEqual(await shown(client, id), ["question", "hint", "new", "newer"]);
 });
 
-scenario("without versions, `checkReplay` counts events", async ({ client, serve, settings }) => {
+scenario("without notes, `checkReplay` counts events", async ({ client, serve, settings }) => {
   serve({ talk: talk([]) });
   const id = await client.submit("talk");
   await waiting(client, id, "first");

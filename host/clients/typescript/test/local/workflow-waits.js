@@ -1,7 +1,7 @@
 // Waits for several things, long waits, and the locks around a wait.
 import assert from "node:assert/strict";
 
-import { RetryLater, StepFailedError } from "quorate";
+import { StepFailedError } from "quorate";
 
 import { fail, gate, patient, scenario, waiting, wake } from "./support.js";
 
@@ -69,7 +69,8 @@ scenario("a loser of `first` holds the task only if it is awaited", async ({ cli
     async decide(job) {
       const reject = job.waitForSignal("reject");
       await job.first([job.waitForSignal("approve"), reject, job.sleep("late", DAY_MS)]);
-      await client.withLock("ledger", () => job.step("book", () => 1));
+      await client.get("ledger");
+      await job.step("book", () => 1);
       await job.waitForSignal("close");
       return (await reject).text;
     },
@@ -114,34 +115,4 @@ scenario("`skipTime` fires each timer in its turn", async ({ client, serve, skip
   assert.equal((await client.task(id)).state, "completed");
   assert.equal((await client.result(id, patient)).text, "no reply");
   await assert.rejects(skipTime(-1), /`ms` must be/);
-});
-
-scenario("a suspension releases the locks around its wait", async ({ client, serve }) => {
-  serve({
-    guarded: (job) =>
-      client.withLock("outer", () => client.withLock("inner", () => job.waitForSignal("go"))),
-  });
-  const id = await client.submit("guarded");
-  await waiting(client, id, "go");
-  for (const name of ["outer", "inner"]) await client.withLock(name, () => {}, patient);
-  await client.signal(id, "go", "went");
-  assert.equal((await client.result(id, patient)).text, "went");
-});
-
-scenario("a lock outlasts the step that runs under it", async ({ client, serve }) => {
-  const stopping = gate();
-  serve({
-    guarded: (job) =>
-      client.withLock("account", (lock) => {
-        const book = async () => {
-          await stopping.opened;
-          await client.task(job.id);
-          return lock.lost ? "unlocked" : "locked";
-        };
-        const defer = () => job.attempt > 1 || (stopping.open(), fail(new RetryLater(1)));
-        return Promise.all([job.step("book", book), job.step("defer", defer)]);
-      }),
-  });
-  const id = await client.submit("guarded");
-  assert.deepEqual((await client.result(id, patient)).json(), ["locked", true]);
 });

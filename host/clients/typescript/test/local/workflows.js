@@ -1,9 +1,9 @@
 // Workflows: steps, children, waits and graphs.
 import assert from "node:assert/strict";
 
-import { ConflictError, PermanentError } from "quorate";
+import { ConflictError } from "quorate";
 
-import { all, patient, range, scenario, until, waiting } from "./support.js";
+import { all, patient, paused, range, scenario, until, waiting } from "./support.js";
 
 const run = async (client, ...task) => client.result(await client.submit(...task), patient);
 
@@ -17,7 +17,7 @@ scenario("an order runs each step once, and holds no slot", async ({ client, ser
       keys.add(job.key("charge"));
       const { items, timeoutMs } = job.json();
       const charge = await job.step("charge", effect("charge", { at: new Date(0) }));
-      assert.deepEqual(charge, { at: "1970-01-01T00:00:00.000Z" });
+      assert.deepEqual(charge, { at: new Date(0) });
       const results = await job.all(items.map((item, i) => job.spawn(`ship/${i}`, "ship", item)));
       const approval = await job.waitForSignal("approval", { timeoutMs });
       if (!approval) return job.step("refund", effect("refund", "refunded"));
@@ -42,6 +42,9 @@ scenario("an order runs each step once, and holds no slot", async ({ client, ser
   assert.equal((await all(client.tasks({ roots: true }))).length, 2);
   await assert.rejects(client.signal(id, "late"), ConflictError);
   assert.doesNotMatch(warnings.join("\n"), /failed|not recorded/);
+
+  await client.remove(id);
+  assert.equal((await all(client.tasks())).length, 1);
 });
 
 scenario("one slot serves a parent and its children", async ({ client, serve }) => {
@@ -76,17 +79,16 @@ scenario("a journal may span several writes and pages", async ({ client, serve }
   assert.equal((await client.journal(id)).length, 1_101);
 });
 
-scenario("a handler may gain and reorder steps", async ({ client, serve }) => {
+scenario("a handler that is not strict may gain and reorder steps", async ({ client, serve }) => {
   const ran = [];
   let names = ["a", "b"];
-  serve({
-    async changing(job) {
-      const values = [];
-      for (const name of names) values.push(await job.step(name, () => name + ran.push(name)));
-      await job.waitForSignal("go");
-      return values;
-    },
-  });
+  async function changing(job) {
+    const values = [];
+    for (const name of names) values.push(await job.step(name, () => name + ran.push(name)));
+    await job.waitForSignal("go");
+    return values;
+  }
+  serve({ changing: [changing, { strict: false }] });
   const id = await client.submit("changing");
   await waiting(client, id, "go");
   names = ["c", "b", "a"];
@@ -179,7 +181,7 @@ scenario("a graph passes results on", async ({ client, serve }) => {
 
   const misnamed = { capability: "misnamed", after: "fetch" };
   const { last } = await client.submitGraph({ fetch: graph.fetch, last: misnamed });
-  await assert.rejects(client.result(last, patient), /is a dependency .* not a step/);
+  assert.match((await paused(client, last)).error, /is a dependency .* not a step/);
 
   const cycle = { a: { capability: "a", after: "b" }, b: { capability: "a", after: "a" } };
   await assert.rejects(client.submitGraph(cycle), /cycle/);
@@ -190,7 +192,7 @@ scenario("a misused workflow method fails its task for good", async ({ client, s
   const one = () => 1;
   const misuses = [
     [/"a" is used twice/, async (job) => [await job.step("a", one), await job.sleep("a", 1)]],
-    [/result of the step "map".*a Map/, (job) => job.step("map", () => new Map())],
+    [/"map" failed: its result cannot be stored/, (job) => job.step("map", () => new WeakMap())],
     [/"outer" calls a workflow method/, (job) => job.step("outer", () => job.step("inner", one))],
     [/`name` must be/, (job) => job.step("$cancel", one)],
     [/`body` must be a function/, (job) => job.step("a", Promise.resolve())],
@@ -203,7 +205,7 @@ scenario("a misused workflow method fails its task for good", async ({ client, s
     [/no dependency "a"/, (job) => job.result("a")],
     [/cannot write the journal/, (job) => job.sleep("a", 1e15)],
   ];
-  serve({ misuse: (job) => misuses[job.json()][1](job) });
+  serve({ misuse: (job) => misuses[job.json()][1](job) }, { onFailure: "fail" });
   for (const [index, [message]] of misuses.entries()) {
     const task = await client.wait(await client.submit("misuse", index), patient);
     assert.match(task.error, message);
@@ -233,12 +235,11 @@ scenario("a name cannot change its kind", async ({ client, serve }) => {
   serve({
     async changed(job) {
       if (job.attempt === 1) await job.waitForSignal("a");
-      await assert.rejects(job.sleep("a", 1), PermanentError);
-      return "refused";
+      await job.sleep("a", 1);
     },
   });
   const id = await client.submit("changed");
   await waiting(client, id, "a");
   await client.signal(id, "a");
-  assert.equal((await client.result(id, patient)).text, "refused");
+  assert.match((await paused(client, id)).error, /"a" is a signal in the task's journal, not a sleep/);
 });
