@@ -15,22 +15,29 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+import nginx
 from with_cluster import Cluster
 
 from .cases import (
     blocking,
+    cancels,
     credentials,
+    delivery,
+    deploys,
     endings,
     later_release,
+    locks,
     network,
     nodes,
+    outages,
     output,
-    push,
     reading,
     retry_later,
     sandbox,
     sharing,
     signals,
+    unawaited,
+    values,
     workflows,
 )
 from .hosted import TRIALS_MAX, HostedTrial, Sandbox
@@ -41,6 +48,8 @@ from .trial import Subject, Trial
 MODULES = (
     network,
     blocking,
+    deploys,
+    outages,
     sandbox,
     credentials,
     signals,
@@ -48,14 +57,20 @@ MODULES = (
     retry_later,
     endings,
     output,
-    push,
+    delivery,
     reading,
     later_release,
+    cancels,
+    locks,
+    unawaited,
+    values,
     workflows,
     nodes,
 )
-# A run with pushed work repeats these short cases with polling.
-POLL_SAMPLE = (
+# The languages whose workers use the native stream.
+STREAMING = ("rust",)
+# A run with upgraded streams repeats these short cases with POSTs.
+POST_SAMPLE = (
     "blocking.cancellation_reaches_the_handler",
     "signals.draining_worker_attracts_no_calls",
     "signals.idle_worker_exits_and_deregisters",
@@ -70,7 +85,7 @@ def parse_arguments() -> argparse.Namespace:
     for language in STYLES:
         parser.add_argument(f"--{language}", metavar="COMMAND", help="starts this test worker")
     parser.add_argument("-k", action="append", default=[], metavar="PATTERN", dest="patterns")
-    parser.add_argument("--delivery", choices=["push", "poll"], default="push")
+    parser.add_argument("--nginx", action="store_true", help="an nginx drops every upgrade")
     parser.add_argument("--hosted", action="store_true", help="each COMMAND is a file to deploy")
     parser.add_argument("--list", action="store_true")
     parser.add_argument("--jobs", type=int, default=32)
@@ -103,7 +118,7 @@ def attempt(name: str, body: Callable[[], None], trials: list[Trial], failures: 
 def main(stack: ExitStack) -> int:
     arguments, started = parse_arguments(), time.monotonic()
     commands = {one: shlex.split(line) for one in STYLES if (line := getattr(arguments, one))}
-    polls = arguments.delivery == "poll"
+    posts = arguments.nginx
     is_hosted = arguments.hosted
     styles = HOSTED_STYLES if is_hosted else STYLES
     if not styles.keys() >= commands.keys():
@@ -121,15 +136,15 @@ def main(stack: ExitStack) -> int:
             continue
         for language, command in commands.items():
             for style in styles[language] if case.each_style else styles[language][:1]:
-                subject = Subject(language, style, command, polls, is_hosted)
+                subject = Subject(language, style, command, posts, is_hosted)
                 if reason := case.reason_to_omit(subject):
                     verdicts[report("n/a", case.name, str(subject), reason)] += 1
                 else:
                     plan.append((case, subject))
-                    is_sampled = case.name in POLL_SAMPLE and style == STYLES[language][0]
-                    if is_sampled and not (polls or is_hosted):
-                        sample = replace(case, name=f"{case.name} (poll)")
-                        plan.append((sample, replace(subject, polls=True)))
+                    is_sampled = case.name in POST_SAMPLE and language in STREAMING
+                    if is_sampled and not (posts or is_hosted):
+                        sample = replace(case, name=f"{case.name} (post)")
+                        plan.append((sample, replace(subject, posts=True)))
     last = {name: body for name, body in CLUSTER_CASES.items() if commands and is_selected(name)}
     if is_hosted:
         verdicts.update(report("n/a", name, "hosted", NO_FAILOVER) for name in last)
@@ -149,18 +164,23 @@ def main(stack: ExitStack) -> int:
             sys.exit(f"{program} is missing; run `cargo build --workspace --bins --examples`")
     home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
     hosting = Sandbox(stack) if is_hosted else None
-    cluster = Cluster(arguments.quorate, home, stack, hosting.node_env if hosting else None)
+    # Dozens of workers that start at once starve the nodes, and an election loses a task's output.
+    node_env = {"QUORATE_RAFT_PROFILE": "wan"} | (hosting.node_env if hosting else {})
+    cluster = Cluster(arguments.quorate, home, stack, node_env)
     new_trial = partial(HostedTrial, hosting) if hosting else Trial
     jobs = min(arguments.jobs, TRIALS_MAX) if hosting else arguments.jobs
 
+    ports = stack.enter_context(nginx.dropping_upgrades(cluster.urls, jobs)) if posts else []
+
     def run(case: Case, subject: Subject) -> str:
-        trial = new_trial(cluster, subject, arguments.timeout)
+        trial = new_trial(cluster, replace(subject, nginx_ports=tuple(ports)), arguments.timeout)
         return attempt(case.name, partial(case.body, trial), [trial], failures)
 
     with ThreadPoolExecutor(jobs) as pool:
         verdicts.update(pool.map(lambda planned: run(*planned), plan))
     for name, body in last.items():
-        subjects = [Subject(one, STYLES[one][0], line, polls) for one, line in commands.items()]
+        subjects = [Subject(one, STYLES[one][0], line, posts) for one, line in commands.items()]
+        subjects = [replace(subject, nginx_ports=tuple(ports)) for subject in subjects]
         trials = [Trial(cluster, subject, arguments.timeout) for subject in subjects]
         verdicts[attempt(name, partial(body, cluster, trials), trials, failures)] += 1
     if any(node.poll() is not None for node in cluster.nodes.values()):

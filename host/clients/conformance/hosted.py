@@ -6,6 +6,7 @@ import subprocess
 import threading
 import time
 from contextlib import ExitStack
+from dataclasses import asdict
 from queue import SimpleQueue
 from signal import SIGTERM, Signals
 
@@ -14,7 +15,7 @@ from with_cluster import Cluster, reserve_addresses
 
 from .bridge import Bridge
 from .proxy import Proxy
-from .trial import Subject, Trial, Worker
+from .trial import Settings, Subject, Trial, Worker
 
 # A trial may need two of the ports that the nodes let their agents reach.
 TRIALS_MAX = 6
@@ -87,27 +88,20 @@ class HostedTrial(Trial):
         super().__init__(cluster, subject, timeout)
         self._sandbox = sandbox
 
-    def worker(
-        self, concurrency: int = 4, drain_ms: int = 600_000, tour: bool = False, **env: str
-    ) -> Worker:
-        assert not (tour or env), "such a case needs a process"
-        deployment = Deployment(f"{self.namespace}-{len(self._workers)}", self)
-        settings = {
-            "name": deployment.name,
-            "style": self.subject.style,
+    def _start_worker(self, command: list[str], settings: Settings, env: dict[str, str]) -> Worker:
+        assert not (settings.tour or env), "such a case needs a process"
+        deployment = Deployment(settings.name, self)
+        hosted_settings = asdict(settings) | {
             "control": self._sandbox.bridge.url_for(self.namespace, self._control.getsockname()[1]),
             "token": self.env["QUORATE_TOKEN"],
-            "concurrency": concurrency,
-            "drain_ms": drain_ms,
-            "tour": False,
         }
         flags = ["--name", deployment.name, "--on", "name=n0"]
-        flags += ["--env", f"CONFORMANCE_SETTINGS={json.dumps(settings)}"]
+        flags += ["--env", f"CONFORMANCE_SETTINGS={json.dumps(hosted_settings)}"]
         flags += [f"--http={host}" for host in self._sandbox.hosts]
 
         self.cleanup.callback(deployment.close)
         with _deploying:
-            deployed = deployment.run("deploy", *self.subject.command, *flags)
+            deployed = deployment.run("deploy", *command, *flags)
         assert deployed.returncode == 0, deployed.stderr
         self._workers.append(deployment)
         return deployment

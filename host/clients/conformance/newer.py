@@ -22,7 +22,9 @@ MAPS = {
     "on",
     "policies",
     "restrictions",
+    "state",
     "tasks",
+    "values",
 }
 # An object whose only key is one of these is a one-of, and a second key would make it ambiguous.
 VARIANTS = {

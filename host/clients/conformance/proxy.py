@@ -1,9 +1,9 @@
 """A loopback proxy in front of the nodes that records requests and misbehaves on demand.
 
-It also makes the nodes' responses look like those of a later release: see `newer.py`.
+The frames of a worker's stream count as the HTTP requests of the same meaning: see `streams.py`.
+The proxy also makes the nodes' responses look like those of a later release: see `newer.py`.
 """
 
-import json
 import math
 import re
 import select
@@ -12,79 +12,17 @@ import ssl
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
-from typing import Any
 
+from worker_frames import TARGET
+
+from . import streams
 from .api import Api
+from .faults import KINDS, Fault, Request, Rule, request_of
 from .newer import Response
 
-KINDS = {
-    "register": r"POST /v1/agents",
-    "deregister": r"DELETE /v1/agents/\w+",
-    "exchange": r"POST /v1/agents/\w+/exchange",
-    "renew": r"POST /v1/tasks/\w+/renew",
-    "reports": r"POST /v1/tasks:report",
-    "read-journal": r"GET /v1/tasks/\w+/journal",
-    "write-journal": r"POST /v1/tasks/\w+/journal",
-    "complete": r"POST /v1/tasks/\w+/complete",
-    "fail": r"POST /v1/tasks/\w+/fail",
-    "defer": r"POST /v1/(tasks|calls)/[^/]+/defer",
-    "progress": r"POST /v1/tasks/\w+/progress",
-    "output": r"POST /v1/(tasks|calls)/[^/]+/output",
-    "reply": r"POST /v1/calls/[^/]+/reply",
-    "get-blob": r"GET /v1/blobs/\w+",
-    "put-blob": r"(PUT|POST) /v1/blobs(/\w+)?",
-    "read-progress": r"GET /v1/tasks/\w+/progress",
-    "follow": r"GET /v1/tasks/\w+/output",
-    "redirected": r"\w+ /redirected",
-}
-PUSH_HEADER = re.compile(r"(?im)^quorate-push-ms:[^\r]*\r\n")
-LAST_CHUNK = b"\r\n0\r\n\r\n"
-
-
-@dataclass(frozen=True)
-class Fault:
-    """What the client gets in place of the node's response."""
-
-    name: str
-    response: bytes = b""
-    # The connection stays open and silent after `response`, instead of closing.
-    stalls: bool = False
-    # The node gets the request, so it takes effect, and only the response is lost.
-    reaches_node: bool = False
-
-
-def answer(status: int, body: str, content_type: str = "text/html", header: str = "") -> Fault:
-    head = f"HTTP/1.1 {status} Fault\r\nContent-Type: {content_type}\r\nConnection: close\r\n"
-    response = f"{head}{header}Content-Length: {len(body.encode())}\r\n\r\n{body}"
-    return Fault(f"{status} {body[:40]}", response.encode())
-
-
-def page(status: int) -> Fault:
-    return answer(status, f"<html><h1>Proxy page {status}</h1></html>")
-
-
-def problem(status: int, kind: str) -> Fault:
-    """A rejection as a node would send it."""
-    body = {"type": f"urn:quorate:problem:{kind}", "title": kind, "status": status, "detail": kind}
-    return answer(status, json.dumps(body), "application/problem+json")
-
-
-@dataclass(frozen=True)
-class Request:
-    kind: str
-    target: str
-    body: bytes
-    node: int
-    asks_for_push: bool
-
-    def json(self) -> Any:
-        return json.loads(self.body)
-
-
-Rule = Callable[[Request], Fault | None]
+UPGRADE_HEADERS = re.compile(r"(?im)^(connection|upgrade):[^\r]*\r\n")
 
 
 class Proxy:
@@ -104,10 +42,12 @@ class Proxy:
         self.rule: Rule = lambda _: None
         # A case that looks for words of the node in a client's error turns this off.
         self.rewords = True
-        # Replaces the window that a worker asks for. With 0, it must poll, as at an older node.
-        self.push_ms: int | None = None
-        # Whether an event stream is held back until its end.
-        self.buffers = False
+        # Whether a worker's stream has to travel in POSTs.
+        self.drops_upgrade = False
+        # The ports of an nginx that stands between this proxy and the nodes.
+        self.nginx_ports: tuple[int, ...] = ()
+        # The number of HTTP requests, of which a worker's stream is one.
+        self.http_requests = 0
         for node in range(len(self._listeners)):
             threading.Thread(target=self._accept, args=(node,), daemon=True).start()
 
@@ -153,11 +93,10 @@ class Proxy:
             self._connections.add(client)
             stack.callback(self._connections.discard, client)
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            upstream: ssl.SSLSocket | None = None
+            upstream: socket.socket | None = None
             fault: Fault | None = None
             response = Response(self.rewords)
             due = math.inf
-            held = b""
 
             def stop_waiting() -> None:
                 nonlocal due
@@ -171,37 +110,63 @@ class Proxy:
                     stop_waiting()
                     if fault:
                         break
-                    held += response.feed(data)
-                    is_held = self.buffers and b"text/event-stream" in held
-                    if not is_held or held.endswith(LAST_CHUNK):
-                        client.sendall(held)
-                        held = b""
+                    client.sendall(response.feed(data))
                     continue
                 head, request = _read_request(client, node)
-                fault = self._decide(request)
+                self.http_requests += 1
+                if request.target == TARGET and request.body:
+                    fault = streams.decide_post(request, self._decide)
+                else:
+                    fault = self._decide(request)
                 if fault and not fault.reaches_node:
                     break
                 wait_ms = request.json().get("wait_ms", 0) if request.kind == "exchange" else 0
                 due = time.monotonic() + wait_ms / 1000 + 1
                 response = Response(self.rewords)
-                upstream = upstream or stack.enter_context(self._connect(address))
+                upstream = upstream or stack.enter_context(self._connect(node))
                 head = re.sub(r"(?im)^host:[^\r]*", f"Host: {address}", head)
-                if self.push_ms is not None:
-                    window = f"quorate-push-ms: {self.push_ms}\r\n" if self.push_ms else ""
-                    head = PUSH_HEADER.sub(window, head)
+                is_upgrade = request.target == TARGET and head.startswith("GET")
+                if is_upgrade and self.drops_upgrade:
+                    head = UPGRADE_HEADERS.sub("", head)
                 upstream.sendall(head.encode("latin-1") + request.body)
+                if is_upgrade and not self.drops_upgrade:
+                    client.sendall(response.feed(self._relay_stream(client, upstream, node)))
+
             client.sendall(fault.response)
             while fault.stalls and client.recv(4096):
                 pass
 
-    def _connect(self, address: str) -> ssl.SSLSocket:
-        host, _, port = address.rpartition(":")
-        plain = socket.create_connection((host, int(port)))
+    def _relay_stream(self, client: socket.socket, upstream: socket.socket, node: int) -> bytes:
+        """Relays frames until either side closes. Returns the start of a refusal of the upgrade."""
+        answer = b""
+        while b"\r\n\r\n" not in answer:
+            answer += _some(upstream)
+        head, end, rest = answer.partition(b"\r\n\r\n")
+        if b" 101 " not in head:
+            return answer
+
+        client.sendall(head + end)
+        stream = streams.Stream(client, upstream, node, self._decide)
+        try:
+            stream.on_node_data(rest)
+            while True:
+                if data := _receive(upstream, client):
+                    stream.on_node_data(data)
+                else:
+                    stream.on_worker_data(_some(client))
+                self.saw_slow_node |= stream.is_node_slow()
+        finally:
+            self.saw_slow_node |= stream.is_node_slow()
+
+    def _connect(self, node: int) -> socket.socket:
+        host, _, port = self._api.addresses[node].rpartition(":")
+        address = ("127.0.0.1", self.nginx_ports[node]) if self.nginx_ports else (host, int(port))
+        plain = socket.create_connection(address)
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        return self._api.tls.wrap_socket(plain, server_hostname=host)
+        return plain if self.nginx_ports else self._api.tls.wrap_socket(plain, server_hostname=host)
 
 
-def _receive(upstream: ssl.SSLSocket, client: socket.socket) -> bytes | None:
+def _receive(upstream: socket.socket, client: socket.socket) -> bytes | None:
     """Waits for the node's next bytes. Returns `None` if the client becomes readable first."""
     sockets = select.poll()
     for one in (upstream, client):
@@ -209,7 +174,7 @@ def _receive(upstream: ssl.SSLSocket, client: socket.socket) -> bytes | None:
     upstream.setblocking(False)
     try:
         while True:
-            with suppress(ssl.SSLWantReadError):
+            with suppress(ssl.SSLWantReadError, BlockingIOError):
                 return _some(upstream)
             if client.fileno() in dict(sockets.poll()):
                 return None
@@ -233,10 +198,4 @@ def _read_request(client: socket.socket, node: int) -> tuple[str, Request]:
     while len(data) < len(head) + (int(length[1]) if length else 0):
         data += _some(client)
     method, target, _ = head.split(" ", 2)
-    route = f"{method} {target.partition('?')[0]}"
-    kind = next((kind for kind, pattern in KINDS.items() if re.fullmatch(pattern, route)), "other")
-    body = bytes(data[len(head) :])
-    # The clients send renewals in batches of their own.
-    if kind == "reports" and "renew" in json.loads(body)["reports"][0]:
-        kind = "renew"
-    return head, Request(kind, target, body, node, bool(PUSH_HEADER.search(head)))
+    return head, request_of(method, target, bytes(data[len(head) :]), node)

@@ -15,7 +15,7 @@ STYLES = {"python": ["def", "async", "process"], "typescript": ["async"], "rust"
 HOSTED_STYLES = {"python": ["def", "async"], "typescript": ["async"]}
 
 # The common reasons why a case does not apply to a hosted worker.
-NO_NETWORK = "the sandbox reaches its own node in process, so no proxy or older node comes between"
+NO_NETWORK = "the sandbox reaches its own node in process, so no proxy comes between"
 NO_POLLS = "the node hands the sandbox its work, without a registration or polls"
 NO_BATCHES = "an instance runs one job, and the node renews its lease"
 NO_PROCESS = "a hosted worker has no process, signals or children"

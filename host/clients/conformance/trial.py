@@ -18,6 +18,13 @@ with the job's facts, and then obeys lines of the form `[step, argument]`:
 | stream        | [url, capability,   | reads a call's text, up to `limit` parts      | each part;    |
 |               | limit]              |                                               | then the end  |
 | follow        | [url, task]         | follows a task's output                       | the same      |
+| follow-restarts | [url, task]       | does so, and accepts that it starts over      | the same      |
+| wait          | [url, task, secs]   | waits for a task; the timeout is optional     | the end       |
+| cancel        | [url, task, secs]   | cancels a task; the grace may be null         | the end       |
+| give-up-lock  | [url, lock, secs]   | waits that long for a lock                    | the end       |
+| misuse        | a name              | passes its client that invalid argument       | the end       |
+| lock          | TTL in seconds      | holds the lock `account` until the next line  | null; null    |
+| evaluate      | [number, name]      | evaluates the module `reloaded` once more     | null          |
 | read-progress | [url, task, secs]   | reads a task's progress with that timeout     | the same      |
 | hold          |                     | holds a lock, and watches the keys in `held/` | null; each    |
 |               |                     | up to `held/last`                             | key; `lost`   |
@@ -27,16 +34,8 @@ A value is `["text", s]`, `["bytes", [n…]]`, `["zeros", count]`, `["json", any
 `{"end": null}`, or `{"end": "Type: message"}` after an error. The connection closes when the
 handler stops for any reason. A hosted handler connects through `bridge.py`.
 
-The capability `workflow` runs the fixed workflow that its input names. The function of each of its
-steps connects in the same way, and has the step's name among its facts:
-
-| Input  | Workflow                                                                               |
-|--------|----------------------------------------------------------------------------------------|
-| race   | Races the signals `approve` and `reject` natively, runs a step named `on-` and the     |
-|        | winner, waits for the signal `close`, and returns the winner                           |
-| skip   | Races the step `slow` and the signal `skip` natively, and then runs `next`             |
-| order  | Runs `charge`, and then the child `ship`, a `plain` task. A cancel runs `refund`.      |
-| upload | Runs `upload`, and then `tidy`, also if `upload` has failed                            |
+The workers also serve the fixed workflows of `runs.py`. They set no option, unless `option` is `fail`
+(runs never pause), `lenient` (a replay may diverge) or `one-handler` (only `plain` is served).
 """
 
 import base64
@@ -50,10 +49,11 @@ import threading
 import uuid
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
+from releases import command_of
 from with_cluster import Cluster
 
 from .api import Api, Json, Pending, decode, expect, until
@@ -75,14 +75,29 @@ class Subject:
     language: str
     style: str
     command: list[str]
-    # Whether the proxy keeps the nodes from pushing work.
-    polls: bool
+    # Whether a proxy makes a worker's stream travel in POSTs.
+    posts: bool
     # Whether `command` is a source file, which runs in the sandbox. See `hosted.py`.
     is_hosted: bool = False
+    # The ports of an nginx in front of the nodes.
+    nginx_ports: tuple[int, ...] = ()
 
     def __str__(self) -> str:
         name = f"python/{self.style}" if self.language == "python" else self.language
         return f"hosted {name}" if self.is_hosted else name
+
+
+@dataclass(frozen=True)
+class Settings:
+    """What a test worker gets as JSON."""
+
+    name: str
+    style: str
+    concurrency: int
+    drain_ms: int | None
+    tour: bool
+    change: str | None
+    option: str | None
 
 
 class Job:
@@ -175,38 +190,54 @@ class Trial:
         self.api = Api(cluster, timeout)
         self.cleanup.callback(self.api.close)
         self.proxy = Proxy(self.api)
-        self.proxy.push_ms = 0 if subject.polls else None
+        self.proxy.drops_upgrade = subject.posts and not subject.nginx_ports
+        self.proxy.nginx_ports = subject.nginx_ports
         self.cleanup.callback(self.proxy.close)
         self._control = self.cleanup.enter_context(socket.create_server(("127.0.0.1", 0)))
         self._control.settimeout(0.2)
         self._workers: list[Worker] = []
 
     def worker(
-        self, concurrency: int = 4, drain_ms: int = 600_000, tour: bool = False, **env: str
+        self,
+        concurrency: int = 4,
+        drain_ms: int | None = None,
+        tour: bool = False,
+        name: str | None = None,
+        release: str | None = None,
+        change: str | None = None,
+        option: str | None = None,
+        **env: str,
     ) -> Worker:
-        """Starts a worker for `plain`, `generator` and `workflow`, behind the proxy.
+        """Starts a worker for `plain`, `generator`, `workflow` and `turn`, behind the proxy.
 
-        With `tour`, the program runs its library's tour instead, and exits.
+        With `tour`, the program runs its library's tour instead, and exits. With `release`, it runs
+        from a copy of its code; see `releases.py`.
         """
-        name = f"{self.namespace}-{len(self._workers)}"
-        settings = {
-            "name": name,
-            "style": self.subject.style,
-            "control": self._control.getsockname()[1],
-            "concurrency": concurrency,
-            "drain_ms": drain_ms,
-            "tour": tour,
-        }
-        line = [*self.subject.command, json.dumps(settings)]
+        name = name or f"{self.namespace}-{len(self._workers)}"
+        settings = Settings(name, self.subject.style, concurrency, drain_ms, tour, change, option)
+        command = self.subject.command
+        if release:
+            command = command_of(release, command, self.cluster.home)
+        return self._start_worker(command, settings, env)
+
+    def _start_worker(self, command: list[str], settings: Settings, env: dict[str, str]) -> Worker:
+        name = settings.name
+        line = [
+            *command,
+            json.dumps(asdict(settings) | {"control": self._control.getsockname()[1]}),
+        ]
+        log = self.cluster.home / f"worker-{self.namespace}-{len(self._workers)}.log"
+        earlier = len(self.proxy.requests("register"))
         is_direct = "QUORATE_URL" in env
         env = self.env | {"QUORATE_URL": ",".join(self.proxy.urls)} | env
 
         def has_started() -> bool:
-            registers = any(name.encode() in one.body for one in self.proxy.requests("register"))
+            registrations = self.proxy.requests("register")[earlier:]
+            registers = any(name.encode() in one.body for one in registrations)
             return is_direct or registers or worker.process.poll() is not None
 
         with _starting:
-            worker = Worker(name, line, env, self.cluster.home / f"worker-{name}.log")
+            worker = Worker(name, line, env, log)
             self.cleanup.callback(worker.close)
             self._workers.append(worker)
             until("the worker to start", has_started, self.timeout)
@@ -301,7 +332,8 @@ class Trial:
         return task
 
     def cancel(self, id: str) -> None:
-        self.api.json("POST", f"/v1/tasks/{id}/cancel")
+        """Ends a task at once."""
+        self.api.json("POST", f"/v1/tasks/{id}/cancel?grace_ms=0")
 
     def await_state(self, id: str, *states: str) -> Json:
         def probe() -> Json | None:

@@ -11,10 +11,12 @@ from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 
+import nginx
 from dev_node import hosting_node, one_node
+from releases import FIRST, SECOND, THIRD
 from with_cluster import reserve_addresses
 
-from .checks import upgrade_violations, violations
+from .checks import violations
 from .driver import Driver, Interpreter
 from .hosted import Sandbox, Source
 from .plans import SCENARIOS
@@ -31,13 +33,12 @@ SHOWN_MAX = 2
 # The seeds that share their workers. A seed's block and last digit decide what becomes of it.
 BLOCK = 200
 TASK_DIGITS = range(4)
-# The versions of the three deploys: the odd seeds of a block have one row, and the even another.
-VERSIONS: list[list[tuple[str | None, ...]]] = [
-    [(None, None, None), (None, "b", "c"), (None, None, None), ("a", None, "a")],
-    [("a", "b", "a"), ("a", "b", "c")],
-]
-# A hosted worker always has a version.
-HOSTED_VERSIONS = [VERSIONS[1], VERSIONS[1][::-1]]
+# The code of the three deploys: the odd seeds of a block have one row, and the even another. With
+# one code throughout, a changed program stands for a handler that breaks the rules of replay.
+REPAIRS = [(FIRST, SECOND, FIRST), (FIRST, SECOND, THIRD)]
+RELEASES = [[(FIRST, FIRST, FIRST), *REPAIRS[::-1]], REPAIRS]
+# A hosted worker's version also follows from its settings.
+HOSTED_RELEASES = [REPAIRS, REPAIRS[::-1]]
 # Each language has up to three drivers at once, each with a proxy.
 PROXY_PORTS = 3 * len(LANGUAGES)
 
@@ -56,19 +57,18 @@ def parse_arguments() -> argparse.Namespace:
             metavar="COMMAND",
             help=f"starts another interpreter, which suspends the runs that --{language} finishes",
         )
+    parser.add_argument(
+        "--portable", action="store_true", help="the two interpreters are of different languages"
+    )
     parser.add_argument("--programs", type=int, default=100)
     parser.add_argument("--first-seed", type=int, default=1)
     parser.add_argument("--timeout", type=float, default=300, help="seconds for one program")
-    parser.add_argument(
-        "--released",
-        action="store_true",
-        help="use only the methods of release 17d08f67, and expect no order in inherited journals",
-    )
     parser.add_argument(
         "--only",
         choices=["tasks", "turns", *SCENARIOS],
         help="make every program a task, or a turn; a scenario also skips the other turns",
     )
+    parser.add_argument("--nginx", action="store_true", help="an nginx drops the workers' upgrades")
     parser.add_argument("--expect", metavar="KIND", help="run until this violation is found")
     return parser.parse_args()
 
@@ -80,7 +80,7 @@ def describe(trial: Trial) -> str:
     if isinstance(run, Turn):
         plan = run.plan
         lines += [f"deploy {at}: {one}" for at, one in enumerate(plan.programs) if at]
-        lines.append(f"{plan.scenario}, {plan.capability}, versions {run.versions}; {run.pauses}")
+        lines.append(f"{plan.scenario}, {run.releases}; {run.pauses}")
         lines.append(f"events: {run.stream}; state: {run.state}; run: {run.task.get('run')}")
         written = [(at, [entry["name"] for entry in entries]) for at, entries in run.writes]
         lines.append(f"writes: {written}")
@@ -95,14 +95,12 @@ def describe(trial: Trial) -> str:
     return "\n".join(f"    {line}" for line in lines)
 
 
-def violations_of(trial: Trial, arguments: argparse.Namespace) -> list[str]:
+def violations_of(trial: Trial) -> list[str]:
     if not trial.run:
         return []
     if isinstance(trial.run, Turn):
         return turn_violations(trial.run)
-    if trial.inherited is None or not arguments.released:
-        return violations(trial.run)
-    return upgrade_violations(trial.run, has_fixed_names=trial.program.has_fixed_names)
+    return violations(trial.run)
 
 
 def kinds_of(found: list[str]) -> list[str]:
@@ -119,8 +117,8 @@ def interpreter_of(option: str, arguments: argparse.Namespace) -> Interpreter:
 async def run_upgrades(
     language: str, server: Server, log: int, arguments: argparse.Namespace, seeds: list[int]
 ) -> list[Trial]:
-    trials = [Trial.of(one, only_released=arguments.released, is_upgrade=True) for one in seeds]
-    driver = Driver[Trial](server, arguments.timeout, log, is_strict=not arguments.released)
+    trials = [Trial.of(one, is_upgrade=True, is_portable=arguments.portable) for one in seeds]
+    driver = Driver[Trial](server, arguments.timeout, log)
     await driver.suspend(interpreter_of(f"from_{language}", arguments), trials)
 
     trials = [trial for trial in trials if trial.inherited is not None]
@@ -129,8 +127,8 @@ async def run_upgrades(
 
 
 def is_task(seed: int, arguments: argparse.Namespace) -> bool:
-    if arguments.only or arguments.released:
-        return bool(arguments.only in (None, "tasks"))
+    if arguments.only:
+        return bool(arguments.only == "tasks")
     return seed % 10 in TASK_DIGITS
 
 
@@ -138,12 +136,7 @@ async def run_block(
     language: str, server: Server, log: int, arguments: argparse.Namespace, seeds: list[int]
 ) -> list[Trial]:
     interpreter = interpreter_of(language, arguments)
-    released = arguments.released
-    tasks = [
-        Trial.of(seed, only_released=released, is_upgrade=False)
-        for seed in seeds
-        if is_task(seed, arguments)
-    ]
+    tasks = [Trial.of(seed, is_upgrade=False) for seed in seeds if is_task(seed, arguments)]
     turns = [TurnTrial.draw(seed) for seed in seeds if not is_task(seed, arguments)]
     if arguments.only in SCENARIOS:
         turns = [trial for trial in turns if trial.plan.scenario == arguments.only]
@@ -152,13 +145,13 @@ async def run_block(
     async with asyncio.TaskGroup() as group:
         drivers = []
         if tasks:
-            driver = Driver[Trial](server, arguments.timeout, log, is_strict=not released)
+            driver = Driver[Trial](server, arguments.timeout, log)
             drivers.append(group.create_task(driver.finish(interpreter, tasks)))
-        all_versions = HOSTED_VERSIONS if isinstance(interpreter, Source) else VERSIONS
-        for parity, rows in enumerate(all_versions):
+        all_releases = HOSTED_RELEASES if isinstance(interpreter, Source) else RELEASES
+        for parity, rows in enumerate(all_releases):
             if trials := [trial for trial in turns if trial.seed % 2 == parity]:
-                versions = rows[block_of(seeds[0]) % len(rows)]
-                rollout = Rollout(server, arguments.timeout, log, versions)
+                releases = rows[block_of(seeds[0]) % len(rows)]
+                rollout = Rollout(server, arguments.timeout, log, releases, arguments.home)
                 drivers.append(group.create_task(rollout.finish(interpreter, trials)))
 
         if arguments.expect:
@@ -167,7 +160,7 @@ async def run_block(
 
 
 def has_expected(trials: list[Trial], arguments: argparse.Namespace) -> bool:
-    return any(arguments.expect in kinds_of(violations_of(one, arguments)) for one in trials)
+    return any(arguments.expect in kinds_of(violations_of(one)) for one in trials)
 
 
 async def cancel_at_find(
@@ -212,7 +205,7 @@ async def check(language: str, server: Server, home: Path, arguments: argparse.N
             print(log.read()[-4000:])
             raise
 
-    failed = [(trial, found) for trial in trials if (found := violations_of(trial, arguments))]
+    failed = [(trial, found) for trial in trials if (found := violations_of(trial))]
     for number, (trial, found) in enumerate([] if arguments.expect else failed):
         print(f"{language}: seed {trial.seed}", *found, sep="\n  ")
         if number < SHOWN_MAX:
@@ -221,10 +214,12 @@ async def check(language: str, server: Server, home: Path, arguments: argparse.N
     runs = [trial.run for trial in trials if trial.run]
     kinds = Counter(kind for _, found in failed for kind in kinds_of(found))
     attempts = sum(len(run.attempts) for run in runs)
-    states = dict(Counter(run.task["state"] for run in runs))
+    states = dict(Counter("paused" if run.is_paused else run.task["state"] for run in runs))
+    moved = sum(trial.has_moved_cancel for trial in trials)
     print(
         f"replay: {language}: {len(failed)} of {len(runs)} programs failed {dict(kinds)};",
-        f"{attempts} attempts; {states}; in {time.monotonic() - started:.0f} s",
+        f"{attempts} attempts; {states}; {moved} cancels moved to a wait;",
+        f"in {time.monotonic() - started:.0f} s",
     )
     if turns := [run for run in runs if isinstance(run, Turn)]:
         print(f"replay: {language}: {len(turns)} were turns, with {dict(coverage(turns))}")
@@ -239,14 +234,13 @@ async def check(language: str, server: Server, home: Path, arguments: argparse.N
 def covers_upgrade(language: str, trials: list[Trial]) -> bool:
     """A first worker that suspends nothing must not make the check pass."""
     interrupted = sum("$interrupted" in (trial.inherited or {}) for trial in trials)
-    fixed = sum(trial.program.has_fixed_names for trial in trials)
     print(
-        f"replay: {language}: the first worker suspended {len(trials)} runs;",
-        f"{interrupted} after an interruption, and {fixed} with fixed names",
+        f"replay: {language}: the first worker suspended {len(trials)} runs,",
+        f"{interrupted} of them after an interruption",
     )
-    if not (interrupted and fixed):
+    if not interrupted:
         print("that is too few; raise --programs")
-    return bool(interrupted and fixed)
+    return interrupted > 0
 
 
 async def check_all(
@@ -269,8 +263,14 @@ def main() -> int:
         start = hosting_node if is_hosted else one_node
         url, token = stack.enter_context(start(arguments.quorate, home, hosts))
         ports = [int(host.rpartition(":")[2]) for host in hosts]
+        arguments.home = home
         arguments.sandbox = Sandbox(arguments.quorate, url, token, ports)
-        verdicts = asyncio.run(check_all(languages, Server(url, token), home, arguments))
+
+        nginx_port = None
+        if arguments.nginx:
+            [nginx_port] = stack.enter_context(nginx.dropping_upgrades([url], PROXY_PORTS))
+        server = Server(url, token, nginx_port)
+        verdicts = asyncio.run(check_all(languages, server, home, arguments))
     return 0 if all(verdicts) else 1
 
 

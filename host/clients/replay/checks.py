@@ -9,6 +9,7 @@ A worker logs lines of `[task, attempt, kind, name, what]`:
 | `return`      | has got to the end of a step's function            |                          |
 | `see`         | gets a result, or a child's failure                | the node's id, the value |
 | `fail`        | gets a step's failure                              | the node's id, the cause |
+| `forget`      | has spawned a child, and will not await it         |                          |
 | `cancel`      | is interrupted                                     | the node's id            |
 
 A turn also logs these:
@@ -36,7 +37,6 @@ Json = dict[str, Any]
 
 OBSERVATIONS = ("see", "fail", "cancel", "saved")
 STAMP = re.compile(r"(\d+)@(\d+)")
-KIND_CLASH = re.compile(r"journal, not a ")
 
 
 class Event(NamedTuple):
@@ -52,10 +52,22 @@ class Run:
     attempts: dict[int, list[Event]]
     # The attempts whose lease the checker has ended.
     forced: set[int]
+    # The entries that another interpreter had written before this one took over.
+    inherited: frozenset[str]
+
+    @property
+    def is_paused(self) -> bool:
+        return is_paused(self.task)
+
+
+def is_paused(task: Json) -> bool:
+    return "paused" in task.get("run", {})
 
 
 def violations(run: Run) -> list[str]:
-    return first_of_each(changed_minds(run), *replay_checks(run), bad_endings(run))
+    return first_of_each(
+        changed_minds(run), *replay_checks(run), abandoned_children(run), bad_endings(run)
+    )
 
 
 def replay_checks(run: Run) -> list[Iterator[str]]:
@@ -70,18 +82,6 @@ def replay_checks(run: Run) -> list[Iterator[str]]:
         late_spawns(run),
         suspicions(run),
     ]
-
-
-def upgrade_violations(run: Run, *, has_fixed_names: bool) -> list[str]:
-    """Checks a run that release 17d08f67 began. Its journal does not record the order of results.
-
-    If that order decided the names, the journal may have a name as another kind of entry than a
-    replay asks for. No client can go on from there.
-    """
-    if has_fixed_names:
-        return first_of_each(repeated_steps(run), foreign_results(run), bad_endings(run))
-    endings = (found for found in bad_endings(run) if not KIND_CLASH.search(found))
-    return first_of_each(repeated_steps(run), endings)
 
 
 def first_of_each(*checks: Iterator[str]) -> list[str]:
@@ -190,11 +190,40 @@ def late_spawns(run: Run) -> Iterator[str]:
             yield f"spawned after a cancel: the child {name} was queued"
 
 
+def forgotten_children(run: Run) -> dict[str, Json]:
+    """The entries of the children that the last attempt has spawned, and not awaited."""
+    events = run.attempts.get(max(run.attempts, default=0), [])
+    names = {event.name for event in events if event.kind == "forget"}
+    return {name: entry for name, entry in run.journal.items() if name in names}
+
+
+def abandoned_children(run: Run) -> Iterator[str]:
+    if run.task["state"] != "completed" or "$cancel" in run.journal:
+        return
+    for name, entry in forgotten_children(run).items():
+        has_completed = "settled" in entry and "error" not in entry
+        if not (has_completed or name in run.inherited):
+            yield f"abandoned a child: the run completed, and {name} has not"
+
+
+def needs_repair(run: Run, error: str) -> bool:
+    """Only a recorded failure, or that of a child which nobody awaits, pauses an unchanged program."""
+    recorded = [entry.get("error", "") for entry in run.journal.values() if entry["kind"] == "step"]
+    if set(STAMP.findall(error)) & set(STAMP.findall(" ".join(recorded))):
+        return True
+    return any("error" in entry for entry in forgotten_children(run).values())
+
+
 def bad_endings(run: Run) -> Iterator[str]:
     state = run.task["state"]
     error = run.task.get("error") or ""
-    if not run.task.get("finished"):
+    if run.is_paused:
+        if not needs_repair(run, error):
+            yield f"paused without a reason: {error}"
+    elif not run.task.get("finished"):
         yield f"did not end: it is {state}, and waits for {run.task.get('waiting')}"
+    elif state == "dead-letter" and "drawn to fail" not in error:
+        yield f"died instead of pausing: {error}"
     elif state != "completed" and error and not re.search(r"@\d|drawn to fail|cancelled", error):
         yield f"failed without a reason: {error}"
 

@@ -10,8 +10,9 @@ from contextlib import ExitStack, asynccontextmanager
 from dataclasses import asdict
 from typing import Generic, TypeVar
 
-from .checks import Event, Run
+from .checks import Event, Run, is_paused
 from .hosted import Deployment, PostedLog, Source
+from .moved_cancels import forget_first_interruption
 from .processes import WorkerProcess
 from .trials import Trial
 from .turns import Write
@@ -23,7 +24,6 @@ RUNS_AT_ONCE = 16
 # their writes, and lets the grace periods of Stops run out.
 LATENCY_MAX_SECONDS = 0.15
 RUNS_AT_ONCE_MIN = 2
-HOUR_MS = 3_600_000
 POLL_SECONDS = 0.1
 # A task that logs nothing is read less and less often, down to once in this many polls.
 POLLS_SKIPPED_MAX = 4
@@ -37,7 +37,7 @@ Worker = WorkerProcess | Deployment
 class Driver(Generic[T]):
     """Has a namespace of its own, and a proxy through which its workers reach the node."""
 
-    def __init__(self, server: Server, timeout: float, log: int, *, is_strict: bool) -> None:
+    def __init__(self, server: Server, timeout: float, log: int) -> None:
         self._server = server
         self._timeout = timeout
         self._log = log
@@ -45,7 +45,6 @@ class Driver(Generic[T]):
         self._settings = {
             "QUORATE_TOKEN": server.token,
             "QUORATE_NAMESPACE": self._namespace,
-            "REPLAY_STRICT": "1" if is_strict else "",
         }
         self._workers: list[Worker] = []
         self._trials: dict[str, T] = {}
@@ -67,7 +66,7 @@ class Driver(Generic[T]):
                 trial.inherited = await self._journal(trial)
 
     async def finish(self, interpreter: Interpreter, trials: list[T]) -> None:
-        """Runs each program to its end, and sets its `run`."""
+        """Runs each program until it ends or pauses, and sets its `run`."""
         async with self._serving(interpreter):
             await self._start_worker(interpreter, {})
             await self._each(trials, self._finish_one)
@@ -125,6 +124,8 @@ class Driver(Generic[T]):
     async def _suspend_one(self, trial: T) -> None:
         await self._submit(trial)
         async for task in self._follow(trial):
+            if is_paused(task):
+                return
             if not task.get("waiting"):
                 continue
 
@@ -142,11 +143,22 @@ class Driver(Generic[T]):
         if not trial.id:
             await self._submit(trial)
         async for task in self._follow(trial):
-            if task.get("waiting"):
+            if is_paused(task):
+                if not (trial.inherited and "went on after its cancel" in task["error"]):
+                    break
+                # The compensation has waited for more than a minute, until this worker took over.
+                await self._server.send("POST", f"/v1/tasks/{trial.id}/retry")
+            elif task.get("waiting"):
                 await self._signal_any(trial)
 
         task = await self._task(trial)
-        trial.run = Run(task, await self._journal(trial), trial.attempts, trial.forced)
+        journal = await self._journal(trial)
+        forget_first_interruption(trial, journal)
+        if trial.is_portable:
+            trial.sort_interruptions()
+
+        inherited = frozenset(trial.inherited or ())
+        trial.run = Run(task, journal, trial.attempts, trial.forced, inherited)
 
     async def _follow(self, trial: T) -> AsyncIterator[Json]:
         """Yields the task again and again, until it has ended or its time is up."""
@@ -183,7 +195,7 @@ class Driver(Generic[T]):
             "namespace": self._namespace,
             "capabilities": ["program"],
             "input": json.dumps(asdict(trial.program)),
-            "retry": {"attempts_max": 4, "backoff_ms": 1},
+            "retry": {"backoff_ms": 1},
             "timeouts": {"heartbeat_ms": 120_000},
             "idempotency_key": str(trial.seed),
         }
@@ -205,7 +217,7 @@ class Driver(Generic[T]):
             await self._signal(trial, trial.unsent.pop(trial.rng.randrange(len(trial.unsent))))
 
     async def _cancel(self, trial: T) -> None:
-        await self._server.send("POST", f"/v1/tasks/{trial.id}/cancel?grace_ms={HOUR_MS}")
+        await self._server.send("POST", f"/v1/tasks/{trial.id}/cancel")
 
     def _on_event(self, id: str, attempt: int, event: Event) -> None:
         self._events[id][attempt].append(event)

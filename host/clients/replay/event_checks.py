@@ -28,11 +28,10 @@ def event_checks(turn: Turn) -> list[Iterator[str]]:
 
 
 def is_aligned(turn: Turn) -> bool:
-    """Whether each event must be stored once. After a change, that takes versions."""
-    if turn.plan.scenario not in ("entries", "events"):
-        return True
-    deploys = sorted({turn.deploy(attempt) for attempt in turn.attempts})
-    return all(turn.versions[deploy] for deploy in deploys[:-1])
+    """Whether each event must be stored once. After a change, that takes another version."""
+    is_edited = turn.plan.scenario in ("entries", "events")
+    deploys = {turn.deploy(attempt) for attempt in turn.attempts}
+    return not is_edited or len(deploys) == 1 or len(set(turn.releases)) > 1
 
 
 def stored_names(turn: Turn) -> Counter[str]:

@@ -13,7 +13,6 @@ The conformance suite covers the direct route from the sandbox to the node.
 import asyncio
 import json
 import os
-import shutil
 import tempfile
 import uuid
 from collections import defaultdict
@@ -22,10 +21,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from releases import FIRST, copy_sources
+
 from .checks import Event
 from .processes import OnEvent
 
-COMMENTS = {".py": "#", ".ts": "//", ".js": "//"}
 # Enough for the runs that a driver starts at once, and for their children.
 INSTANCES = 20
 
@@ -53,14 +53,7 @@ class Sandbox:
 class Source:
     entry: Path
     sandbox: Sandbox
-
-    def copy(self, folder: Path, version: str) -> Path:
-        """Returns the copy's entry. A hosted worker's version follows from its code."""
-        shutil.copytree(self.entry.parent, folder, dirs_exist_ok=True)
-        entry = folder / self.entry.name
-        with entry.open("a") as file:
-            print(COMMENTS[entry.suffix], version, file=file)
-        return entry
+    release: str = FIRST
 
 
 class Deployment:
@@ -83,8 +76,8 @@ class Deployment:
         flags += ["--concurrency", str(INSTANCES)]
 
         with tempfile.TemporaryDirectory() as stage:
-            entry = source.copy(Path(stage), env.get("REPLAY_VERSION", ""))
-            await deployment._run("deploy", str(entry), *flags)
+            copy_sources(source.entry, Path(stage), source.release)
+            await deployment._run("deploy", str(Path(stage, source.entry.name)), *flags)
         return deployment
 
     def drain(self) -> None:

@@ -24,6 +24,8 @@ VIOLATIONS = {
     "late-result": "saw a result after a cancel",
     # An attempt ends without recording its running steps.
     "unrecorded-step": "lost a result",
+    # A parent completes without waiting for the children that it never awaited.
+    "abandoned-child": "abandoned a child",
 }
 
 # For the behaviours that only turns show: the scenario that shows each soonest, and its violation.
@@ -48,7 +50,7 @@ TURN_VIOLATIONS = {
     "replayed-save": ("stop", "went back to an earlier save"),
     # A save ends when its request does, so a replay's branches go on in another order.
     "unordered-save": ("stop", "changed its mind"),
-    # A failure that no retry can repair ends the run in spite of the option.
+    # A failure that no retry can repair ends the run instead of pausing it.
     "dead-letter": ("entries", "died instead of pausing"),
     # A wait counts as skipped although the handler has asked for it.
     "needless-pause": ("stop", "paused without a reason"),
@@ -58,7 +60,7 @@ TURN_VIOLATIONS = {
     "hasty-drain": ("drain", "lost a result"),
     # Changed code may skip a signal.
     "skipped-signal": ("entries", "acted after a divergence"),
-    # Changed code may skip a sleep in spite of the option.
+    # Changed code may skip a sleep.
     "skipped-sleep": ("entries", "acted after a divergence"),
     # Events are matched by count after a change of version too.
     "counted-events": ("events", "lost an event"),
@@ -131,6 +133,7 @@ PYTHON = {
     },
     "late-result": {"any(map(self.cancellation.is_late, met))": "False"},
     "unrecorded-step": {"await self._until(lambda: not scheduler.steps.are_running)": "pass"},
+    "abandoned-child": {"children := scheduler.unawaited_children()": "children := []"},
     "aborted-payment": {"operation.plan.is_interruptible": "True"},
     "ignored-stop": {"self.steps.abort_interruptible()": "pass"},
     "forgotten-events": {
@@ -147,11 +150,17 @@ PYTHON = {
     },
     "replayed-save": {"place = self._journal.events.place": "place = self._journal.seq"},
     "unordered-save": {"await self.read(write)": "await self._read_unordered(write)"},
-    "dead-letter": {"settings.pauses and is_abandoned": "False"},
-    "needless-pause": {"self._waits.pop(name, None)": "pass"},
+    "dead-letter": {"is_abandoned and run.pauses": "False"},
+    "needless-pause": {
+        "if recorded := self._unasked.pop(name, None):": (
+            "if (recorded := self._unasked.get(name)) and recorded.kind not in _WAITS"
+            " and self._unasked.pop(name):"
+        )
+    },
     "unknown-version": {
-        "fields = [field for field in _OPTIONS": (
-            'registration.pop("version", None); fields = [field for field in _OPTIONS'
+        "parse = partial(shaped, id=int, incarnation=int)": (
+            'self._registration.pop("version", None);'
+            " parse = partial(shaped, id=int, incarnation=int)"
         )
     },
     "hasty-drain": {
@@ -160,8 +169,12 @@ PYTHON = {
             " else await self._record(operation, step, value, this_try)"
         )
     },
-    "skipped-signal": {'return ("signal",) if settings.is_strict else ()': "return ()"},
-    "skipped-sleep": {'return "signal", "sleep"': 'return ("signal",)'},
+    "skipped-signal": {
+        "or one.kind not in _WAITS)": 'or one.kind not in _WAITS if one.kind != "signal")'
+    },
+    "skipped-sleep": {
+        "or one.kind not in _WAITS)": 'or one.kind not in _WAITS if one.kind != "sleep")'
+    },
     "counted-events": {"self._unused = event_notes.Unused(noted)": "pass"},
     "hashed-events": {"taken = events[: self._counts[place]]": "taken = events[:0]"},
 }
@@ -191,11 +204,12 @@ TYPESCRIPT = {
     },
     "late-result": {"this.cancellation.isLate(operation)": "false"},
     "unrecorded-step": {"this.#running.get(operation)?.ended": "undefined"},
+    "abandoned-child": {"forgotten.filter(isDue)": "[]"},
     "aborted-payment": {"isInterruptible: interruptible,": "isInterruptible: true,"},
     "trusted-crash": {"this.#isRetracing = isReplay;": "this.#isRetracing = false;"},
-    "dead-letter": {"!failure.isFinal && this.#pauses(grant)": "false"},
+    "dead-letter": {"!failure.isFinal && mode.pausesAt(thrown)": "false"},
     "skipped-signal": {
-        "isStrict ? this.history.skippedWait(": "pauses ? this.history.skippedWait("
+        "countsWaits || !isWait(entry)": '(countsWaits && entry.kind !== "signal") || !isWait(entry)'
     },
     "counted-events": {"noted && hasChanged ?": "noted && false ?"},
 }

@@ -18,12 +18,10 @@ REPAIRED = 2
 @dataclass(frozen=True)
 class Plan:
     scenario: Scenario
-    # Whether the handler has `on_failure="pause"`. It is strict in any case.
-    pauses: bool
     programs: list[Node]
     # For the first deploys: the number of writes after which the turn waits for the next one.
     parks: list[int]
-    # Whether a cancel is a Stop. Otherwise it has a long grace period.
+    # Whether a cancel is a Stop. Otherwise it is a plain cancel.
     is_stop: bool
     # The number of begun steps at which the turn is cancelled.
     cancel_at_step: int | None
@@ -33,13 +31,11 @@ class Plan:
     @classmethod
     def draw(cls, rng: random.Random) -> "Plan":
         [scenario] = rng.choices(list(SCENARIOS), list(SCENARIOS.values()))
-        pauses = scenario == "bug" or rng.random() < 0.65
-        programs = _programs(rng, scenario, pauses=pauses)
+        programs = _programs(rng, scenario)
 
         is_stopped = scenario == "stop"
         return cls(
             scenario,
-            pauses,
             programs,
             _parks(rng, scenario),
             is_stop=not is_stopped or rng.random() < 0.8,
@@ -47,15 +43,11 @@ class Plan:
             stops_paused=rng.random() < 0.35,
         )
 
-    @property
-    def capability(self) -> str:
-        return "pausing" if self.pauses else "strict"
-
     def node(self, deploy: int, id: str) -> Node:
         return next(node for node in self.programs[deploy].walk() if str(node.id) == id)
 
 
-def _programs(rng: random.Random, scenario: Scenario, *, pauses: bool) -> list[Node]:
+def _programs(rng: random.Random, scenario: Scenario) -> list[Node]:
     is_edited = scenario in ("entries", "events")
     generator = TurnGenerator(
         rng, has_names=is_edited, is_stopped=scenario == "stop", is_drained=scenario == "drain"
@@ -81,11 +73,10 @@ def _programs(rng: random.Random, scenario: Scenario, *, pauses: bool) -> list[N
 
     # A recorded failure that leaves the handler pauses the run, and the repair is to catch it.
     # But a run that has gone on under changed code cannot return to the old code for its repair.
-    if pauses:
-        root = generator.node("try")
-        nothing = generator.node("sequence")
-        first = 0 if is_edited else REPAIRED
-        programs[first:] = [Node("try", root.id, parts=[one, nothing]) for one in programs[first:]]
+    root = generator.node("try")
+    nothing = generator.node("sequence")
+    first = 0 if is_edited else REPAIRED
+    programs[first:] = [Node("try", root.id, parts=[one, nothing]) for one in programs[first:]]
     return programs
 
 

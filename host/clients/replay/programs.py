@@ -57,8 +57,6 @@ COMBINATORS = {
     "finally": 1,
     "compensate": 2,
 }
-# These are missing from the clients of earlier releases.
-NEW_OPS = {"patched", "all", "first"}
 
 TURN_AWAITED = AWAITED | {"stream": 3}
 TURN_LEAVES = TURN_AWAITED | {"emit": 4, "save": 4}
@@ -90,27 +88,14 @@ class Node:
         for part in self.parts:
             yield from part.walk()
 
-    @property
-    def has_fixed_names(self) -> bool:
-        """Whether each entry gets the same name in whatever order the results arrive.
-
-        A race, or a join that ends early, does not qualify: Rust never starts its later branches if
-        the first is ready at once.
-        """
-        if self.op == "parallel":
-            return not self.flag and not any(part.parts for part in self.parts)
-        return self.op not in ("race", "all", "first") and all(
-            part.has_fixed_names for part in self.parts
-        )
-
 
 class Generator:
     _awaited = AWAITED
     _leaves = LEAVES
 
-    def __init__(self, rng: random.Random, *, only_released: bool) -> None:
+    def __init__(self, rng: random.Random) -> None:
         self._rng = rng
-        self._excluded = NEW_OPS if only_released else set()
+        self._excluded: set[str] = set()
         self._ids = itertools.count()
         # The order of a failure matters only beside other results, which takes many failures to hit.
         self._failure_chance = rng.choice([0.15, 0.15, 0.5])
@@ -152,6 +137,39 @@ class Generator:
         return Node(op, next(self._ids), 2 if op == "loop" else 1, rng.random() < 0.5, parts)
 
 
+class PortableGenerator(Generator):
+    """Draws only programs that mean the same in every language, so that a run can change its own.
+
+    Languages start branches in different orders, so each leaf has a name, and nothing loops. They
+    also disagree on what becomes of the other branches when one wins a race, fails or is cancelled.
+    """
+
+    def __init__(self, rng: random.Random) -> None:
+        super().__init__(rng)
+        self._excluded = {"loop", "race"}
+
+    def suspending_program(self) -> Node:
+        return self._portable(super().suspending_program(), is_branch=False, may_fail=True)
+
+    def _portable(self, node: Node, *, is_branch: bool, may_fail: bool) -> Node:
+        if node.op in LEAVES:
+            # A patch answers at once, and so in the order in which the branches start.
+            op = "step" if is_branch and node.op == "patched" else node.op
+            return replace(node, op=op, name=f"{op}{node.id}", flag=node.flag and may_fail)
+
+        op = "sequence" if is_branch and node.op in ("finally", "compensate") else node.op
+        may_fail = may_fail and op not in ("parallel", "first")
+        parts = [
+            self._portable(
+                part,
+                is_branch=is_branch or op == "parallel",
+                may_fail=may_fail or (op == "try" and at == 0),
+            )
+            for at, part in enumerate(node.parts)
+        ]
+        return replace(node, op=op, flag=False, parts=parts)
+
+
 class TurnGenerator(Generator):
     _awaited = TURN_AWAITED
     _leaves = TURN_LEAVES
@@ -159,7 +177,7 @@ class TurnGenerator(Generator):
     def __init__(
         self, rng: random.Random, *, has_names: bool, is_stopped: bool, is_drained: bool
     ) -> None:
-        super().__init__(rng, only_released=False)
+        super().__init__(rng)
         self._has_names = has_names
         self._is_stopped = is_stopped
         self._has_slow_steps = is_stopped or is_drained

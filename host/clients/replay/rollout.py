@@ -6,10 +6,15 @@ A turn that has to wait for the next deploy is *parked*: its queue, which it has
 import asyncio
 import json
 import math
-from dataclasses import asdict
+from dataclasses import asdict, replace
+from pathlib import Path
+
+from releases import command_of
 
 from .checks import Event
 from .driver import POLL_SECONDS, Driver, Interpreter, Worker
+from .hosted import Source
+from .moved_cancels import forget_first_interruption
 from .plans import CHANGED, REPAIRED
 from .programs import ENDLESS_MS, GATE
 from .trials import TurnTrial
@@ -25,13 +30,12 @@ SKIPS_PER_RUN = 8
 
 class Rollout(Driver[TurnTrial]):
     def __init__(
-        self, server: Server, timeout: float, log: int, versions: tuple[str | None, ...]
+        self, server: Server, timeout: float, log: int, releases: tuple[str, ...], home: Path
     ) -> None:
-        super().__init__(server, timeout, log, is_strict=True)
-        self._versions = versions
+        super().__init__(server, timeout, log)
+        self._releases = releases
+        self._home = home
         self._deploy = 0
-        # The version that the cluster should know the latest worker by.
-        self._version: str | None = None
         # The first worker gets no answer to some writes until it drains, or until just before.
         self._is_about_to_drain = asyncio.Event()
         self._is_draining = asyncio.Event()
@@ -70,18 +74,19 @@ class Rollout(Driver[TurnTrial]):
                 await asyncio.sleep(POLL_SECONDS)
 
             known = {agent["id"] for agent in await self._agents()}
-            settings = {
-                "REPLAY_DEPLOY": str(deploy),
-                "REPLAY_VERSION": self._versions[deploy] or "",
-            }
-            worker = await self._start_worker(interpreter, settings)
-            while not (new := [one for one in await self._agents() if one["id"] not in known]):
+            settings = {"REPLAY_DEPLOY": str(deploy)}
+            worker = await self._start_worker(self._released(interpreter, deploy), settings)
+            while all(agent["id"] in known for agent in await self._agents()):
                 await asyncio.sleep(POLL_SECONDS)
 
-        # A hosted worker's version follows from its code. Any other must register the given one.
-        self._version = new[0]["spec"].get("version") or self._versions[deploy]
         self._deploy = deploy
         return worker
+
+    def _released(self, interpreter: Interpreter, deploy: int) -> Interpreter:
+        release = self._releases[deploy]
+        if isinstance(interpreter, Source):
+            return replace(interpreter, release=release)
+        return command_of(release, interpreter, self._home)
 
     async def _drain(self, worker: Worker) -> None:
         # No check depends on these pauses. In the first, steps begin that will run into the drain.
@@ -112,14 +117,12 @@ class Rollout(Driver[TurnTrial]):
 
     async def _resume_paused(self, trials: list[TurnTrial]) -> None:
         """A new version resumes the runs that another has paused. Any other run needs a retry."""
-        if not (version := self._version):
-            path = f"/v1/tasks:retry?namespace={self._namespace}&paused=true"
-            await self._server.send("POST", path)
-            return
-
         for trial in trials:
-            run = (await self._task(trial)).get("run", {}) if trial.pauses else {}
-            if run.get("paused") and run.get("version") == version:
+            task = await self._task(trial) if trial.pauses else {}
+            if not task.get("run", {}).get("paused"):
+                continue
+            deploy = self._deploy_of(trial, task["attempts"])
+            if deploy is not None and self._releases[deploy] == self._releases[REPAIRED]:
                 await self._server.send("POST", f"/v1/tasks/{trial.id}/retry")
 
     # One turn.
@@ -173,39 +176,39 @@ class Rollout(Driver[TurnTrial]):
         journal = await self._journal(trial)
         state = await self._server.send("GET", f"{session}/state?{namespace}")
         events = await self._server.events(f"{session}/events?{namespace}&follow=false")
+        forget_first_interruption(trial, journal)
 
         trial.run = Turn(
             task,
             journal,
             trial.attempts,
             trial.forced,
+            frozenset(),
             trial.plan,
-            self._versions,
+            self._releases,
             trial.writes,
             trial.pauses,
             _without_dropped(events),
             {key: json.loads(value["text"]) for key, value in state["values"].items()},
             trial.early_tokens,
+            trial.overtaken,
         )
 
     def _session(self, trial: TurnTrial) -> str:
-        return f"/v1/sessions/{trial.plan.capability}/{trial.seed}"
+        return f"/v1/sessions/turn/{trial.seed}"
 
     def _submission(self, trial: TurnTrial) -> Json:
         plan = trial.plan
         task = super()._submission(trial) | {
-            "capabilities": [plan.capability],
+            "capabilities": ["turn"],
             "session": str(trial.seed),
             "queue": f"q{trial.seed}",
             "input": json.dumps(
                 [asdict(program) for program in plan.programs], separators=(",", ":")
             ),
         }
-        # A limit on attempts would end the run instead of pausing it.
         if plan.scenario == "bug":
             task["retry"] = {"backoff_ms": PAUSE_AFTER_MS, "backoff_max_ms": PAUSE_AFTER_MS}
-        elif plan.pauses:
-            task["retry"] = {"backoff_ms": 1}
         return task
 
     async def _set_queue(self, trial: TurnTrial, verb: str) -> None:
@@ -213,7 +216,7 @@ class Rollout(Driver[TurnTrial]):
         await self._server.send("POST", path)
 
     async def _cancel(self, trial: TurnTrial) -> None:
-        # The grace period would run out while the turn is parked.
+        # A Stop's grace period would run out while the turn is parked.
         if trial.is_cancelled or trial.is_parked:
             return
         trial.is_cancelled = True

@@ -1,6 +1,6 @@
 """Runs the replay checker against copies of this tree's clients, on a new cluster.
 
-Other options go to the checker: --programs N, --first-seed N, --timeout SECONDS and
+Other options go to the checker: --programs N, --first-seed N, --timeout SECONDS, --nginx and
 --only tasks|turns|SCENARIO.
 
 Variables:
@@ -35,7 +35,7 @@ QUORATE = Path(os.environ.get("QUORATE") or TARGET / "debug/quorate").resolve()
 SOURCES = {
     "python": ROOT / "host/clients/python/src/quorate",
     "typescript": ROOT / "host/clients/typescript/src",
-    "rust": ROOT / "host/client/src",
+    "rust": ROOT / "host/core/worker/src",
 }
 # These are deployed with the client that the binary embeds.
 HOSTED = {"python": HERE / "workers/worker.py", "typescript": HERE / "workers/worker.ts"}
@@ -60,7 +60,6 @@ def typescript_worker(stage: Path, mutation: Mutation | None) -> Command:
     if mutation:
         mutation.apply(stage / "src")
 
-    # A file inside a package imports that package by its name.
     shutil.copy(HERE / "workers/worker.ts", stage / "src/replay-worker.ts")
     for name in ("package.json", "tsconfig.json"):
         shutil.copy(SOURCES["typescript"].parent / name, stage)
@@ -68,7 +67,16 @@ def typescript_worker(stage: Path, mutation: Mutation | None) -> Command:
 
     tsc: Command = [TOOLS / "node_modules/.bin/tsc", "--project", stage]
     subprocess.run([*tsc, "--noCheck", "--declaration", "false"], check=True)
-    return ["node", stage / "dist/replay-worker.js"]
+
+    # The client is installed as in an application, whose version leaves it out.
+    program = stage / "app/replay-worker.js"
+    package = stage / "app/node_modules/quorate"
+    package.mkdir(parents=True)
+    (stage / "dist" / program.name).rename(program)
+    for name in ("dist", "package.json"):
+        (stage / name).rename(package / name)
+    program.with_name("package.json").write_text('{"type": "module"}')
+    return ["node", program]
 
 
 def rust_worker(_stage: Path, mutation: Mutation | None) -> Command:
@@ -83,7 +91,7 @@ def rust_worker(_stage: Path, mutation: Mutation | None) -> Command:
         if (ROOT / name).is_file():
             (tree / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy2(ROOT / name, tree / name)
-    mutation.apply(tree / "host/client/src")
+    mutation.apply(tree / SOURCES["rust"].relative_to(ROOT))
 
     # The copy shares the target folder, and so the dependencies, with the real build. Without
     # another version and another name, its crates and its program would replace the real ones.

@@ -56,7 +56,7 @@ def lost_tokens(turn: Turn, first: int) -> Iterator[str]:
 
 
 def wrong_doubts(turn: Turn, first: int) -> Iterator[str]:
-    earlier = [
+    earlier = turn.overtaken + [
         event
         for attempt, events in turn.attempts.items()
         if attempt <= first

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from .checks import Event, Run
 from .plans import Plan
-from .programs import Generator, Node
+from .programs import Generator, Node, PortableGenerator
 from .turns import Pause, Turn, Write
 from .wire import Json
 
@@ -33,22 +33,36 @@ class Trial:
     unsent: list[str] = field(default_factory=list)
     forced: set[int] = field(default_factory=set)
     is_cancelled: bool = False
+    has_moved_cancel: bool = False
+    # What the attempts did between their last wait and the cancel that has moved there.
+    overtaken: list[Event] = field(default_factory=list)
     # The journal with which a released worker left the run suspended.
     inherited: dict[str, Json] | None = None
+    # Whether a worker of another language finishes the run.
+    is_portable: bool = False
     run: Run | None = None
 
     @classmethod
-    def of(cls, seed: int, *, only_released: bool, is_upgrade: bool) -> "Trial":
+    def of(cls, seed: int, *, is_upgrade: bool, is_portable: bool = False) -> "Trial":
         rng = random.Random(seed)
-        generator = Generator(rng, only_released=only_released)
+        generator = PortableGenerator(rng) if is_portable else Generator(rng)
         program = generator.suspending_program() if is_upgrade else generator.program()
         cancel_after = rng.randint(1, 6) if rng.random() < 0.3 else None
         crash_chance = rng.choice([1, 1, 0.3, 0])
-        return cls(seed, rng, program, crash_chance, cancel_after, 0 if is_upgrade else 0.6)
+        wake_chance = 0 if is_upgrade else 0.6
+        return cls(
+            seed, rng, program, crash_chance, cancel_after, wake_chance, is_portable=is_portable
+        )
 
     @property
     def activity(self) -> int:
         return len(self.writes) + sum(map(len, self.attempts.values()))
+
+    def sort_interruptions(self) -> None:
+        """One cancel interrupts all branches, in the order in which their language started them."""
+        for events in self.attempts.values():
+            cancels = iter(sorted(one for one in events if one.kind == "cancel"))
+            events[:] = [next(cancels) if one.kind == "cancel" else one for one in events]
 
     def logged(self, kind: str) -> list[Event]:
         return [one for events in self.attempts.values() for one in events if one.kind == kind]

@@ -6,9 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from .checks import (
-    KIND_CLASH,
     OBSERVATIONS,
-    Json,
     binding_observations,
     changed_minds,
     first_of_each,
@@ -24,7 +22,9 @@ STEP_FAILURE = re.compile(r"@\d")
 CHILD_FAILURE = re.compile(r"drawn to fail")
 BUG = re.compile(r"drawn bug")
 CANCEL = re.compile(r"cancelled|stopped")
-DIVERGENCE = re.compile(r"diverged")
+FAILED_NOTE = re.compile(r"\$failed/\d+/(.+)")
+RUNNING_NOTE = re.compile(r"\$running/(.+)")
+KIND_CLASH = re.compile(r"journal, not a ")
 
 
 def turn_violations(turn: Turn) -> list[str]:
@@ -84,28 +84,22 @@ def changed_decisions(turn: Turn) -> Iterator[str]:
                 yield f"changed its mind: attempt {attempt} saw {name} as {what}"
 
 
-def kind_of(entry: Json) -> str:
-    kinds = {"signal": "signal", "sleep_ms": "sleep", "child": "child"}
-    return next((kind for field, kind in kinds.items() if field in entry), "step")
+def written(turn: Turn, attempts: range) -> set[str]:
+    """The handler's own entries that these attempts have written."""
+    names = (one["name"] for at, entries in turn.writes for one in entries if at in attempts)
+    return {name for name in names if not name.startswith("$")}
 
 
-def written(turn: Turn, attempts: range) -> dict[str, str]:
-    """The kinds of the handler's own entries that these attempts have written."""
-    return {
-        entry["name"]: kind_of(entry)
-        for attempt, entries in turn.writes
-        for entry in entries
-        if attempt in attempts and not entry["name"].startswith("$")
-    }
+def noted(turn: Turn, attempts: range, note: re.Pattern[str]) -> set[str]:
+    """The steps for which these attempts have written such a note."""
+    names = (one["name"] for at, entries in turn.writes for one in entries if at in attempts)
+    return {found[1] for name in names if (found := note.fullmatch(name))}
 
 
-def skipped(turn: Turn, attempt: int, asked: set[str]) -> dict[str, str]:
-    """The entries of earlier attempts that this one has to ask for, and has not."""
-    return {
-        name: kind
-        for name, kind in written(turn, range(attempt)).items()
-        if name not in asked and (kind != "sleep" or turn.plan.pauses) and not is_early(turn, name)
-    }
+def skipped(turn: Turn, attempt: int, asked: set[str]) -> set[str]:
+    """The entries and failed steps of earlier attempts that this one has to ask for, and has not."""
+    recorded = {name for name in written(turn, range(attempt)) if not is_early(turn, name)}
+    return (recorded | noted(turn, range(attempt), FAILED_NOTE)) - asked
 
 
 def is_early(turn: Turn, name: str) -> bool:
@@ -115,7 +109,7 @@ def is_early(turn: Turn, name: str) -> bool:
 
 
 def acts_off_the_path(turn: Turn) -> Iterator[str]:
-    """A strict run has no new effect until it has asked for all that it had recorded."""
+    """A run has no new effect until it has asked for all that it had recorded."""
     for attempt, events in sorted(turn.attempts.items()):
         asked: set[str] = set()
         for kind, name, _ in events:
@@ -124,18 +118,21 @@ def acts_off_the_path(turn: Turn) -> Iterator[str]:
             elif kind == "run" and (missing := skipped(turn, attempt, asked)):
                 yield f"acted after a divergence: attempt {attempt} ran {name}, without {missing}"
 
-        effects = list(written(turn, range(attempt, attempt + 1)))
+        effects = sorted(written(turn, range(attempt, attempt + 1)))
         if attempt == max(turn.attempts) and turn.task["state"] == "completed":
             effects.append("its result")
         if effects and (missing := skipped(turn, attempt, asked)):
             yield f"acted after a divergence: attempt {attempt} wrote {effects}, without {missing}"
 
 
-def skipped_at_end(turn: Turn, attempt: int) -> dict[str, str]:
+def skipped_at_end(turn: Turn, attempt: int) -> set[str]:
     """A handler may still ask while it unwinds, so nothing after its last outcome counts."""
     events = reversed(turn.attempts[attempt])
     earlier = itertools.dropwhile(lambda event: event.kind not in OBSERVATIONS, events)
-    return skipped(turn, attempt, {one.name for one in earlier if one.kind in ("ask", "undo")})
+    asked = {one.name for one in earlier if one.kind in ("ask", "undo")}
+    # A suspension removes this note, so it may explain a pause but never requires one.
+    running = noted(turn, range(attempt), RUNNING_NOTE)
+    return skipped(turn, attempt, asked) | (running - asked)
 
 
 def has_diverged(turn: Turn, attempt: int, error: str) -> bool:
@@ -147,7 +144,7 @@ def has_diverged(turn: Turn, attempt: int, error: str) -> bool:
 
 def needless_pauses(turn: Turn) -> Iterator[str]:
     for attempt, error in turn.pauses:
-        is_failure = turn.plan.pauses and (STEP_FAILURE.search(error) or BUG.search(error))
+        is_failure = STEP_FAILURE.search(error) or BUG.search(error)
         if not (is_failure or has_diverged(turn, attempt, error)):
             yield f"paused without a reason: in attempt {attempt}: {error}"
 
@@ -165,18 +162,9 @@ def bad_endings(turn: Turn) -> Iterator[str]:
         # On a busy machine, a compensation with forced replays may outlast a Stop's grace period.
         if list(turn.journal)[-1] == "$cancel":
             yield "did not end: it wrote nothing until its grace period ran out"
-    elif task["state"] == "dead-letter" and must_pause(turn, last, error):
+    elif task["state"] == "dead-letter" and not CHILD_FAILURE.search(error):
         yield f"died instead of pausing: {error}"
     elif task["state"] != "completed" and error:
         is_drawn = any(one.search(error) for one in (STEP_FAILURE, CHILD_FAILURE, BUG, CANCEL))
         if not (is_drawn or has_diverged(turn, last, error)):
             yield f"failed without a reason: {error}"
-
-
-def must_pause(turn: Turn, attempt: int, error: str) -> bool:
-    """Only a child's `PermanentError` ends a run with the option. Without, a skipped signal pauses."""
-    if turn.plan.pauses:
-        return not CHILD_FAILURE.search(error)
-
-    kinds = set(skipped_at_end(turn, attempt).values())
-    return bool(DIVERGENCE.search(error)) and kinds == {"signal"}

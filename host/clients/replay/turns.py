@@ -22,8 +22,8 @@ class Pause(NamedTuple):
 @dataclass(frozen=True)
 class Turn(Run):
     plan: Plan
-    # The version of each deploy.
-    versions: tuple[str | None, ...]
+    # The code of each deploy.
+    releases: tuple[str, ...]
     writes: list[Write]
     pauses: list[Pause]
     # The session's events, without those that were dropped, and its state.
@@ -31,6 +31,8 @@ class Turn(Run):
     state: dict[str, int]
     # The tokens that had been logged when the cancel was sent.
     early_tokens: set[str]
+    # What the attempts did between their last wait and the cancel that has moved there.
+    overtaken: list[Event]
 
     def deploy(self, attempt: int) -> int:
         return int(self.logged(attempt, "begin")[0].what)

@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
 
+from worker_frames import TARGET, read_answer, read_leases, read_request, take_frames
+
 Json = dict[str, Any]
 Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 # Gets a committed write and its answer, before the worker gets that answer.
@@ -20,6 +22,7 @@ OnLease = Callable[[Json], None]
 LEASE = re.compile(rb'"lease": ?(\{[^{}]*\})')
 JOURNAL_WRITE = re.compile(rb"POST /v1/(?:tasks(?:/(\w+)/|:)journal|agents/\w+/exchange)[ ?]")
 POSTED_LOG = re.compile(rb"POST /log\?first=(\d+) ")
+READ_BYTES = 1 << 16
 REPLACED_HEADERS = re.compile(rb"(?i)\r\n(?:authorization|content-length|transfer-encoding):[^\r]*")
 
 
@@ -55,8 +58,9 @@ async def read_chunks(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
 
 
 class Node:
-    def __init__(self, url: str, token: str) -> None:
+    def __init__(self, url: str, token: str, nginx_port: int | None) -> None:
         self._address = urlsplit(url)
+        self._nginx_port = nginx_port
         self.token = token
         self._idle: list[Connection] = []
         # A moving average of the seconds that a request takes.
@@ -64,6 +68,11 @@ class Node:
 
     async def connect(self) -> Connection:
         return await asyncio.open_connection(self._address.hostname, self._address.port)
+
+    async def connect_as_worker(self) -> Connection:
+        if self._nginx_port:
+            return await asyncio.open_connection("127.0.0.1", self._nginx_port)
+        return await self.connect()
 
     async def send(self, method: str, path: str, body: object = None) -> Any:
         """Returns the answer, or `None` for a conflict, as with a task that has just ended."""
@@ -101,6 +110,40 @@ class Node:
             await asyncio.sleep(0.1)
 
 
+class Frames:
+    """Finds the leases and the committed writes on a worker's stream, or in one of its POSTs."""
+
+    def __init__(self, on_lease: OnLease, on_write: OnWrite) -> None:
+        self._on_lease = on_lease
+        self._on_write = on_write
+        self._requests = bytearray()
+        self._answers = bytearray()
+        # The writes that have no answer yet, by the number of their frame.
+        self._writes: dict[int, Json] = {}
+
+    def on_requests(self, data: bytes) -> None:
+        self._requests += data
+        for frame in map(read_request, take_frames(self._requests)):
+            if frame.method == "POST" and frame.target.endswith("/journal"):
+                self._writes[frame.id] = frame.body
+
+    async def on_answers(self, data: bytes) -> bytes:
+        """Returns the frames that the worker may have now."""
+        self._answers += data
+        frames = take_frames(self._answers)
+        committed = []
+
+        for frame in frames:
+            for lease in read_leases(frame):
+                self._on_lease(lease)
+            id, result = read_answer(frame) or (0, {})
+            if (write := self._writes.pop(id, None)) and "Ok" in result:
+                committed.append(self._on_write(write, result["Ok"]["Written"]))
+
+        await asyncio.gather(*committed)
+        return b"".join(frames)
+
+
 @asynccontextmanager
 async def proxy(
     node: Node, on_lease: OnLease, on_write: OnWrite, hosting: Hosting | None
@@ -111,16 +154,34 @@ async def proxy(
         for lease in LEASE.findall(answer):
             on_lease(json.loads(lease))
 
-    async def relay_events(answers: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        partial = b""
+    async def relay_stream(worker: Connection, upstream: Connection) -> None:
+        frames = Frames(on_lease, on_write)
+
+        async def requests() -> None:
+            while data := await worker[0].read(READ_BYTES):
+                frames.on_requests(data)
+                upstream[1].write(data)
+
+        sending = asyncio.create_task(requests())
+        sending.add_done_callback(lambda _: upstream[1].close())
+        try:
+            while data := await upstream[0].read(READ_BYTES):
+                worker[1].write(await frames.on_answers(data))
+        finally:
+            sending.cancel()
+
+    async def relay_post(
+        body: bytes, answers: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        frames = Frames(on_lease, on_write)
+        frames.on_requests(body)
         async for chunk in read_chunks(answers):
-            lines, _, partial = (partial + chunk).rpartition(b"\n")
-            find_leases(lines)
-            writer.write(b"%x\r\n%b\r\n" % (len(chunk), chunk))
-            await writer.drain()
+            if data := await frames.on_answers(chunk):
+                writer.write(b"%x\r\n%b\r\n" % (len(data), data))
+        writer.write(b"0\r\n\r\n")
 
     async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        answers, upstream = await node.connect()
+        answers, upstream = await node.connect_as_worker()
         ends = (asyncio.IncompleteReadError, ConnectionError, asyncio.CancelledError)
         with closing(writer), closing(upstream), suppress(*ends):
             while True:
@@ -135,11 +196,15 @@ async def proxy(
                         await hosting.before_write(found[1].decode(), json.loads(body)["token"])
                     head = _with_token(head, node.token, len(body))
 
+                is_stream = TARGET.encode() in head.partition(b"\r\n")[0]
                 upstream.write(head + body)
                 answer_head = await answers.readuntil(b"\r\n\r\n")
-                if b"text/event-stream" in answer_head:
+                if answer_head.split()[1] == b"101":
                     writer.write(answer_head)
-                    await relay_events(answers, writer)
+                    return await relay_stream((reader, writer), (answers, upstream))
+                if is_stream and answer_head.split()[1] == b"200":
+                    writer.write(answer_head)
+                    await relay_post(body, answers, writer)
                     continue
 
                 assert b"transfer-encoding" not in (head + answer_head).lower(), head

@@ -3,7 +3,6 @@
 import re
 
 from ..api import expect
-from ..proxy import Fault, Request, problem
 from ..table import NEVER_STAYS_STUCK, case
 from ..trial import Job, Trial, Worker
 
@@ -72,6 +71,8 @@ def stick(t: Trial) -> tuple[Worker, Job]:
 
 def await_limit(t: Trial, field: str) -> None:
     t.until(f"`{field}` of 0", lambda: t.proxy.requests("exchange")[-1].json().get(field) == 0)
+    # The proxy sees a request before the node does. The next one follows its answer.
+    t.await_requests("exchange")
 
 
 @case(each_style=True, process=NEVER_STUCK, hosted=NEVER_STAYS_STUCK)
@@ -117,27 +118,6 @@ def task_behind_a_stuck_one_goes_to_an_idle_worker(t: Trial) -> None:
     expect(job.worker, idle.name)
     t.complete(job, attempts=None)
     expect(t.task(waiting)["failures"], 0)
-
-
-@case(hosted=NEVER_STAYS_STUCK)
-def stuck_worker_of_an_older_cluster_holds_no_task(t: Trial) -> None:
-    def older_node(request: Request) -> Fault | None:
-        if request.kind == "exchange" and request.json().keys() & {"max_leases", "max_calls"}:
-            return problem(400, "invalid")
-        return problem(404, "not-found") if request.kind == "defer" else None
-
-    t.proxy.rule = older_node
-    _, stuck = stick(t)
-    waiting = t.submit(timeouts={"heartbeat_ms": 10_000})
-    t.until("a refused poll", lambda: any(map(older_node, t.proxy.requests("exchange"))))
-    idle = t.worker()
-    job = t.job(waiting)
-    expect(job.worker, idle.name)
-    t.complete(job, attempts=None)
-    idle.close()
-    idle.may_exit = True
-    stuck.send("release")
-    t.complete(t.start(timeouts={"heartbeat_ms": 10_000}), attempts=None)
 
 
 @case(each_style=True)

@@ -9,7 +9,7 @@ from pathlib import Path
 from with_cluster import NODES, Cluster, until
 
 from ..api import Api, expect
-from ..proxy import Fault, Request, problem
+from ..faults import Fault, Request, problem
 from ..table import NO_CREDENTIALS, case, cluster_case
 from ..trial import Job, Trial, Worker
 
@@ -155,7 +155,7 @@ def workers_outlive_a_new_token_a_rotation_and_restarts(
 
     # Open connections hide the new CA until the servers restart.
     rotate(cluster, trials + others)
-    mount.prepare("utf-16")
+    mount.prepare("utf-8-sig")
     mount.publish()
     for index in range(NODES):
         restart(cluster, index)
@@ -176,8 +176,12 @@ def late_ca_is_awaited(t: Trial) -> None:
     worker = start_worker(t, mount.env)
     t.complete(t.start())
 
+    uploading = t.start()
+
     mount.prepare()
     shutil.copy(Path(__file__).with_name("other-ca.pem"), mount.ca)
+    # An open stream needs no certificate, but a blob does.
+    uploading.send("return", ["zeros", 70_000])
     t.serve(Job.finish)
     t.until("a warning", lambda: str(mount.ca) in worker.log())
 
@@ -198,7 +202,8 @@ def wrong_token_file_ends_a_new_worker(t: Trial) -> None:
         worker = t.worker(QUORATE_TOKEN="", QUORATE_TOKEN_FILE=str(path))
         expect(t.exit_status(worker), 1)
         assert str(path) in worker.log()
-    expect(len(t.proxy.requests("register")), 1)
+    # A worker may ask each node once, with its registration or with the upgrade of its stream.
+    assert 1 <= t.proxy.http_requests <= len(t.proxy.urls) * (2 if t.subject.posts else 1)
 
 
 @case(hosted=NO_CREDENTIALS)

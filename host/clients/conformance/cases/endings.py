@@ -63,8 +63,6 @@ UNENCODABLE = {
         "function": "(?i)function",
     },
 }
-# Released handlers return these values, so as a result they only get a warning.
-LOSSY = {"typescript": {"nan": b'{"score":null}', "map": b"{}", "set": b'{"nested":{}}'}}
 
 
 def reason(t: Trial, job: Job) -> str:
@@ -90,7 +88,7 @@ def results_of_any_size_arrive_unchanged(t: Trial) -> None:
         call = t.call(data=data)
         t.job().send("return", ["input", None])
         expect(call.read(), data)
-    # An older node refuses these fields, so a worker without a stuck job must not send them.
+    # These fields end standing credits, so they are only for a stuck job.
     for exchange in t.proxy.requests("exchange"):
         expect(exchange.json().keys() & {"max_leases", "max_calls"}, set())
 
@@ -124,16 +122,12 @@ def any_failure_ends_only_its_attempt(t: Trial) -> None:
 
 @case(each_style=True, rust="a handler's result is bytes, by its type")
 def unencodable_result_is_an_error_that_names_it(t: Trial) -> None:
-    worker = t.worker()
+    t.worker()
     for name, pattern in UNENCODABLE[t.language].items():
         for capability, step in (("plain", "return"), ("generator", "yield")):
             job = t.start(capability, retry=ONCE)
             job.send(step, ["unencodable", name])
-            if step == "return" and (lossy := LOSSY.get(t.language, {}).get(name)):
-                expect(t.result(job.id), lossy)
-                assert_matches(f"JSON drops .*{pattern}", worker.log(), "the worker's log")
-            else:
-                assert_matches(pattern, reason(t, job).partition("\n")[0], f"{step} {name}")
+            assert_matches(pattern, reason(t, job).partition("\n")[0], f"{step} {name}")
             job.await_stop()
     t.complete(t.start())
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from ..api import expect
-from ..proxy import Fault, answer, page, problem
+from ..faults import Fault, answer, page, problem
 from ..table import NO_CREDENTIALS, NO_NETWORK, NO_POLLS, case
 from ..trial import Trial
 
@@ -225,8 +225,7 @@ def outage_is_retried_with_pauses(t: Trial) -> None:
     t.proxy.rule = lambda _: page(429)
     t.proxy.cut()
     job.finish()
-    t.await_requests("complete", 12)
-    t.await_requests("exchange", 2)
+    t.until("many refusals", lambda: len(t.proxy.history) >= before + 16)
     requests, seconds = len(t.proxy.history) - before, time.monotonic() - started
     t.proxy.rule = lambda _: None
     assert requests < 30 + 30 * seconds, f"{requests} requests in {seconds:.1f} s"

@@ -10,7 +10,7 @@ from functools import partial
 from http.client import IncompleteRead
 
 from ..api import Pending, decode, expect
-from ..proxy import Fault, page, problem
+from ..faults import Fault, page, problem
 from ..table import NO_NETWORK, case
 from ..trial import MIB, Job, Trial
 
@@ -224,14 +224,15 @@ def output_above_64_mib_fails_for_good(t: Trial) -> None:
 
 @case(hosted=NO_NETWORK)
 def refused_output_goes_with_the_result(t: Trial) -> None:
-    """An older node has no route for output."""
     t.proxy.rule = lambda request: problem(404, "not-found") if request.kind == "output" else None
     t.worker()
     task = t.start("generator")
     call = t.call("generator", stream=True)
     jobs = [task, t.job()]
-    for job in jobs:
-        job.emit("one ")
+    # Parts that leave together would be one request of another kind.
+    jobs[0].emit("one ")
+    t.until("the first refusal", lambda: t.proxy.requests("output"))
+    jobs[1].emit("one ")
     t.until("both refusals", lambda: len({one.target for one in t.proxy.requests("output")}) == 2)
     t.await_requests("renew")
     for job in jobs:

@@ -1,7 +1,8 @@
 """Progress and streamed output, as each language's client reads them. A handler hosts the client."""
 
 from ..api import Json, expect
-from ..proxy import Proxy, answer, page
+from ..faults import answer, page
+from ..proxy import Proxy
 from ..table import case
 from ..trial import Job, Trial
 
@@ -89,7 +90,7 @@ def leaving_a_stream_cancels_the_call(t: Trial) -> None:
 def follow_resumes_without_gap_or_repeat(t: Trial) -> None:
     reader, proxy = start_reader(t)
     job = t.start("generator", retry={"backoff_ms": 10})
-    reader.send("follow", [",".join(proxy.urls), job.id])
+    reader.send("follow-restarts", [",".join(proxy.urls), job.id])
     job.emit("one")
     expect(reader.receive(), {"text": "one", "attempt": 1, "offset": 0})
     proxy.inject("follow", [page(404), page(200), page(502)])
@@ -105,6 +106,19 @@ def follow_resumes_without_gap_or_repeat(t: Trial) -> None:
 
     late = reader.do("follow", [proxy.urls[0], job.id])
     expect([late, reader.receive()], [{"text": "againend", "attempt": 2, "offset": 0}, END])
+
+
+@case(each_style=True)
+def follow_fails_when_the_output_starts_over(t: Trial) -> None:
+    reader, proxy = start_reader(t)
+    job = t.start("generator", retry={"backoff_ms": 10})
+    reader.send("follow", [proxy.urls[0], job.id])
+    job.emit("one")
+    expect(reader.receive()["text"], "one")
+
+    job.send("raise", ["error", "boom"])
+    t.job(job.id).emit("one")
+    assert_error(reader.receive())
 
 
 @case()

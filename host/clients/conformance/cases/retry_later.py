@@ -3,7 +3,7 @@
 import time
 
 from ..api import expect
-from ..proxy import problem
+from ..faults import problem
 from ..table import NO_NETWORK, case
 from ..trial import Job, Trial
 
@@ -79,17 +79,9 @@ def call_is_handed_out_again_or_refused(t: Trial) -> None:
 
 
 @case(hosted=NO_NETWORK)
-def call_fails_if_the_feature_level_is_too_low_to_defer_it(t: Trial) -> None:
-    t.proxy.rule = lambda request: problem(409, "conflict") if request.kind == "defer" else None
-    t.worker()
-    call = t.call()
-    t.job().send("retry-later", 100)
-    call.problem(502)
-
-
-@case(hosted=NO_NETWORK)
-def older_cluster_gets_an_ordinary_failure(t: Trial) -> None:
-    t.proxy.rule = lambda request: problem(404, "not-found") if request.kind == "defer" else None
+def refused_deferral_is_an_ordinary_failure(t: Trial) -> None:
+    """A node refuses to defer a task whose results are compared."""
+    t.proxy.rule = lambda request: problem(400, "invalid") if request.kind == "defer" else None
     t.worker()
     job = t.start()
     job.send("retry-later", HOUR_MS)

@@ -3,7 +3,7 @@
 from functools import partial
 
 from ..api import decode, expect
-from ..proxy import Fault, Request, page
+from ..faults import Fault, Request
 from ..table import NO_BATCHES, case
 from ..trial import Job, Trial
 
@@ -146,27 +146,3 @@ def stalled_output_delays_no_renewal(t: Trial) -> None:
     expect(t.result(large.id), bytes(LARGE_CHUNK_BYTES) + b"done")
     for job in small:
         expect(t.result(job.id), b".done")
-
-
-@case(hosted=NO_BATCHES)
-def leases_are_renewed_alone_where_batches_are_unknown(t: Trial) -> None:
-    def refuse_batches(request: Request) -> Fault | None:
-        return page(404) if request.target.startswith("/v1/tasks:report") else None
-
-    t.proxy.rule = refuse_batches
-    jobs = start_all(t, "plain")
-    t.until("a refused batch", lambda: any(fault for _, fault in t.proxy.history[:]))
-    start = len(t.proxy.history)
-
-    def are_renewed() -> bool:
-        targets = {request.target.partition("?")[0] for request, _ in t.proxy.history[start:]}
-        return all(f"/v1/tasks/{job.id}/renew" in targets for job in jobs)
-
-    t.until("a renewal of each lease", are_renewed)
-
-    # The worker remembers the refusal.
-    start = len(t.proxy.history)
-    t.until("another renewal of each lease", are_renewed)
-    expect([request.target for request, fault in t.proxy.history[start:] if fault], [])
-    for job in jobs:
-        t.complete(job)

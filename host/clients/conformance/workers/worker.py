@@ -1,6 +1,7 @@
 """The Python test worker. Its handlers obey the steps that `trial.py` describes."""
 
 import asyncio
+import importlib
 import json
 import os
 import signal
@@ -8,17 +9,18 @@ import sys
 import time
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 import quorate
 from quorate import AsyncClient, Client, Job, Worker
 
 # This file runs as a script, but mypy checks it as a module of the suite's package.
 if TYPE_CHECKING:
-    from . import links, tour
+    from . import links, tour, workflows
 else:
     import links
     import tour
+    import workflows
 
 IS_HOSTED = "CONFORMANCE_SETTINGS" in os.environ
 if not IS_HOSTED:
@@ -29,16 +31,26 @@ SETTINGS = json.loads(os.environ["CONFORMANCE_SETTINGS"] if IS_HOSTED else sys.a
 TIMEOUT = 300
 # Short enough for keepalives to be sent during a case.
 LOCK_TTL = 30
-READS = ("stream", "follow", "read-progress")
+READS = ("stream", "follow", "follow-restarts", "read-progress", "wait", "give-up-lock")
+# Arguments that the library must refuse.
+MISUSES: dict[str, Callable[[Client], object]] = {
+    "false-duration": lambda client: client.submit("nobody", delay=False),
+    "true-duration": lambda client: client.submit("nobody", run_timeout=True),
+    "nan-duration": lambda client: client.submit("nobody", backoff=float("nan")),
+    "false-timeout": lambda client: client.run("nobody", timeout=False),
+    "zero-deadline": lambda client: client.submit("nobody", deadline=cast(Any, 0)),
+    "nan-input": lambda client: client.submit("nobody", {"score": float("nan")}),
+    "set-input": lambda client: client.submit("nobody", {1}),
+    "nan-key": lambda client: client.put("misused", [float("nan")]),
+    "set-key": lambda client: client.put("misused", {"ids": {1}}),
+}
 # A hosted worker has no token of its own for the clients that it points at a proxy.
 TOKEN = SETTINGS.get("token")
 
-worker = Worker(
-    SETTINGS["name"],
-    concurrency=SETTINGS["concurrency"],
-    swarms=["all"],
-    drain_timeout=SETTINGS["drain_ms"] / 1000,
-)
+options: dict[str, Any] = {"on_failure": "fail"} if SETTINGS["option"] == "fail" else {}
+if SETTINGS["drain_ms"] is not None:
+    options["drain_timeout"] = SETTINGS["drain_ms"] / 1000
+worker = Worker(SETTINGS["name"], concurrency=SETTINGS["concurrency"], swarms=["all"], **options)
 
 
 class Unprintable(Exception):
@@ -100,6 +112,18 @@ def value(job: Job, kind: str, content: Any) -> object:
     return content
 
 
+def follow_options(step: str) -> dict[str, Any]:
+    return {"restarts": True} if step == "follow-restarts" else {}
+
+
+def evaluate(evaluation: str, name: str) -> None:
+    os.environ |= {"CONFORMANCE_EVALUATION": evaluation, "CONFORMANCE_RELOADED_NAME": name}
+    if module := sys.modules.get("reloaded"):
+        importlib.reload(module)
+    else:
+        importlib.import_module("reloaded")
+
+
 class Control:
     """A handler's connection to the suite."""
 
@@ -131,7 +155,7 @@ class Control:
     def reading(self) -> Iterator[None]:
         try:
             yield
-        except quorate.QuorateError as error:
+        except (quorate.QuorateError, TimeoutError) as error:
             self.say({"end": f"{type(error).__name__}: {error}"})
         else:
             self.say({"end": None})
@@ -176,6 +200,14 @@ class Control:
                 return self.start_child()()
             case "hold":
                 return self.hold()
+            case "lock":
+                with Client() as client, client.lock("account", ttl=argument):
+                    self.say()
+                    self.next()
+            case "misuse":
+                return self.misuse(argument)
+            case "evaluate":
+                evaluate(*argument)
             case "stop":
                 worker.stop()
             case _:
@@ -197,6 +229,11 @@ class Control:
                         raise InterruptedError
             case "child":
                 await asyncio.to_thread(self.start_child())
+            case "lock":
+                async with AsyncClient() as client, client.lock("account", ttl=argument):
+                    self.say()
+                    await self.next_async()
+                self.say()
             case _ if step in READS:
                 with self.reading():
                     await self.read_async(step, *argument)
@@ -213,7 +250,15 @@ class Control:
                     break
             self.say({"lost": lock.lost})
 
-    def read(self, step: str, url: str, name: str, limit: float = TIMEOUT) -> None:
+    def misuse(self, name: str) -> None:
+        try:
+            with Client() as client:
+                MISUSES[name](client)
+        except (TypeError, ValueError, quorate.QuorateError) as error:
+            return self.say({"end": f"{type(error).__name__}: {error}"})
+        self.say({"end": None})
+
+    def read(self, step: str, url: str, name: str, limit: Any = None) -> None:
         with Client(
             url, token=TOKEN, timeout=limit if step == "read-progress" else TIMEOUT
         ) as client:
@@ -222,13 +267,20 @@ class Control:
                     self.say({"text": text})
                     if count == limit:
                         break
-            elif step == "follow":
-                for part in client.follow(name):
+            elif step == "wait":
+                client.result(name, timeout=limit)
+            elif step == "cancel":
+                client.cancel(name, grace=limit)
+            elif step == "give-up-lock":
+                with client.lock(name, timeout=limit):
+                    pass
+            elif step.startswith("follow"):
+                for part in client.follow(name, **follow_options(step)):
                     self.say({"text": part.text, "attempt": part.attempt, "offset": part.offset})
             elif progress := client.progress(name):
                 self.say({"done": progress.done, "note": progress.note})
 
-    async def read_async(self, step: str, url: str, name: str, limit: float = TIMEOUT) -> None:
+    async def read_async(self, step: str, url: str, name: str, limit: Any = None) -> None:
         timeout = limit if step == "read-progress" else TIMEOUT
         async with AsyncClient(url, token=TOKEN, timeout=timeout) as client:
             if step == "stream":
@@ -236,8 +288,12 @@ class Control:
                     self.say({"text": text})
                     if not (limit := limit - 1):
                         break
-            elif step == "follow":
-                async for part in client.follow(name):
+            elif step == "wait":
+                await client.result(name, timeout=limit)
+            elif step == "give-up-lock":
+                await asyncio.wait_for(client.lock(name).__aenter__(), limit)
+            elif step.startswith("follow"):
+                async for part in client.follow(name, **follow_options(step)):
                     self.say({"text": part.text, "attempt": part.attempt, "offset": part.offset})
             elif progress := await client.progress(name):
                 self.say({"done": progress.done, "note": progress.note})
@@ -247,6 +303,7 @@ class Control:
 def connect(job: Job, step: str | None) -> Iterator[Control]:
     facts = {"id": job.id, "attempt": job.attempt, "labels": job.labels, "swarm": job.swarm}
     facts |= {"worker": SETTINGS["name"], "is_task": job.token is not None, "step": step}
+    facts["release"] = workflows.RELEASE
     open_link = links.Bridged if IS_HOSTED else links.Direct
     with closing(open_link(SETTINGS["control"], json.dumps(facts).encode() + b"\n")) as link:
         yield Control(job, link)
@@ -292,58 +349,25 @@ async def generator_async(job: Job) -> AsyncIterator[object]:
         yield value(job, *line[1])  # An async generator cannot return a value.
 
 
-async def race(job: Job) -> str:
-    signals = {asyncio.create_task(job.signal(name)): name for name in ("approve", "reject")}
-    done, _ = await asyncio.wait(signals, return_when=asyncio.FIRST_COMPLETED)
-    winner = next(name for branch, name in signals.items() if branch in done)
-
-    await directed_step(job, f"on-{winner}")
-    await job.signal("close")
-    return winner
+async def workflow(job: Job) -> object:
+    return await workflows.Workflows(job, obey, SETTINGS["change"]).run(job.text)
 
 
-async def skip(job: Job) -> str:
-    branches = [directed_step(job, "slow"), job.signal("skip")]
-    await asyncio.wait(map(asyncio.create_task, branches), return_when=asyncio.FIRST_COMPLETED)
-    await directed_step(job, "next")
-    return "done"
-
-
-async def order(job: Job) -> str:
-    try:
-        await directed_step(job, "charge")
-        await job.spawn("ship", "plain", "")
-    except quorate.Cancelled:
-        await directed_step(job, "refund")
-        raise
-    return "done"
-
-
-async def upload(job: Job) -> str:
-    try:
-        await directed_step(job, "upload")
-    finally:
-        await directed_step(job, "tidy")
-    return "done"
-
-
-async def directed_step(job: Job, name: str) -> None:
-    await job.step(name, obey, job, name)
-
-
-async def workflow(job: Job) -> str:
-    return await {"race": race, "skip": skip, "order": order, "upload": upload}[job.text](job)
+async def turn(job: Job, message: str) -> object:
+    job.emit(message)
+    return await workflows.Workflows(job, obey, SETTINGS["change"]).run(message)
 
 
 def serve() -> None:
-    worker.task("workflow")(workflow)
-    if SETTINGS["style"] == "async":
-        worker.task("plain")(plain_async)
-        worker.task("generator")(generator_async)
-    else:
-        options: dict[str, Any] = {"process": True} if SETTINGS["style"] == "process" else {}
-        worker.task("plain", **options)(plain)
-        worker.task("generator", **options)(generator)
+    is_async = SETTINGS["style"] == "async"
+    in_process: dict[str, Any] = {"process": True} if SETTINGS["style"] == "process" else {}
+    lenient: dict[str, Any] = {"strict": False} if SETTINGS["option"] == "lenient" else {}
+
+    worker.task("plain", **in_process)(plain_async if is_async else plain)
+    if SETTINGS["option"] != "one-handler":
+        worker.task("generator", **in_process)(generator_async if is_async else generator)
+        worker.task("workflow", **lenient)(workflow)
+        worker.session("turn")(turn)
     worker.run()
 
 

@@ -4,6 +4,8 @@ import { once } from "node:events";
 
 import * as quorate from "quorate";
 
+import { RELEASE, Workflows } from "./workflows.js";
+
 type Say = (answer?: unknown) => void;
 type Value = [kind: string, content: never];
 
@@ -34,8 +36,24 @@ const worker = new quorate.Worker({
   name: settings.name,
   concurrency: settings.concurrency,
   swarms: ["all"],
-  drainTimeoutMs: settings.drain_ms,
+  ...(settings.drain_ms !== null && { drainTimeoutMs: settings.drain_ms }),
+  ...(settings.option === "fail" && { onFailure: "fail" }),
 });
+
+/** Arguments that the library must refuse. */
+const MISUSES: Record<string, (client: quorate.Client) => Promise<unknown>> = {
+  "false-duration": (client) => client.submit("nobody", "", { delayMs: false as never }),
+  "true-duration": (client) => client.submit("nobody", "", { runTimeoutMs: true as never }),
+  "nan-duration": (client) => client.submit("nobody", "", { backoffMs: NaN }),
+  "false-timeout": (client) => client.run("nobody", "", { timeoutMs: false as never }),
+  "zero-deadline": (client) => client.submit("nobody", "", { deadline: 0 as never }),
+  "nan-input": (client) => client.submit("nobody", { score: NaN }),
+  "set-input": (client) => client.submit("nobody", new Set([1])),
+  "map-input": (client) => client.submit("nobody", { counts: new Map([[17, 3]]) }),
+  "nan-key": (client) => client.put("misused", [NaN]),
+  "set-key": (client) => client.put("misused", { ids: new Set([1]) }),
+  "map-key": (client) => client.put("misused", new Map([[17, 3]])),
+};
 
 function innermost(message: string): never {
   throw new RangeError(message);
@@ -98,8 +116,15 @@ async function read(step: string, [url, name, limit]: [string, string, number], 
         say({ text });
         if (--limit === 0) break;
       }
-    } else if (step === "follow") {
-      for await (const { text, attempt, offset } of await client.follow(name)) {
+    } else if (step === "wait") {
+      await client.result(name, limit === undefined ? {} : { timeoutMs: limit * 1_000 });
+    } else if (step === "cancel") {
+      await client.cancel(name, limit === null ? {} : { graceMs: limit * 1_000 });
+    } else if (step === "give-up-lock") {
+      await client.lock(name, { timeoutMs: limit * 1_000 });
+    } else if (step.startsWith("follow")) {
+      const options = step === "follow-restarts" ? { restarts: true } : {};
+      for await (const { text, attempt, offset } of await client.follow(name, options)) {
         say({ text, attempt, offset });
       }
     } else {
@@ -125,6 +150,23 @@ async function hold(say: Say) {
   }
   say({ lost: lock.lost });
   await lock.release();
+}
+
+async function endOf(action: () => Promise<unknown>): Promise<{ end: string | null }> {
+  try {
+    await action();
+    return { end: null };
+  } catch (error) {
+    return { end: String(error) };
+  }
+}
+
+/** A query makes Node evaluate the module again. */
+async function evaluate([evaluation, name]: [string, string]): Promise<void> {
+  process.env.CONFORMANCE_EVALUATION = evaluation;
+  process.env.CONFORMANCE_RELOADED_NAME = name;
+  const url = `./reloaded.js?${evaluation}`;
+  await import(url);
 }
 
 async function connect(facts: string): Promise<Control> {
@@ -169,7 +211,8 @@ async function* obey(job: quorate.Job, stepName: string | null): AsyncGenerator<
   const { id, attempt, labels, swarm, token } = job;
   const facts = { id, attempt, labels, swarm, worker: worker.name, is_task: token !== undefined };
   const open = hostedSettings ? connectToBridge : connect;
-  const { lines, send, close } = await open(`${JSON.stringify({ ...facts, step: stepName })}\n`);
+  const greeting = JSON.stringify({ ...facts, step: stepName, release: RELEASE });
+  const { lines, send, close } = await open(`${greeting}\n`);
   const say: Say = (answer = null) => send(`${JSON.stringify(answer)}\n`);
   try {
     for (;;) {
@@ -215,6 +258,22 @@ async function* obey(job: quorate.Job, stepName: string | null): AsyncGenerator<
         case "hold":
           await hold(say);
           break;
+        case "lock": {
+          const block = () => {
+            say();
+            return lines.next();
+          };
+          await new quorate.Client().withLock("account", block, { ttlMs: argument * 1_000 });
+          say();
+          break;
+        }
+        case "misuse":
+          say(await endOf(() => MISUSES[argument]!(new quorate.Client())));
+          break;
+        case "evaluate":
+          await evaluate(argument);
+          say();
+          break;
         case "stop":
           worker.stop();
           say();
@@ -228,50 +287,22 @@ async function* obey(job: quorate.Job, stepName: string | null): AsyncGenerator<
   }
 }
 
-async function race(job: quorate.TaskJob): Promise<string> {
-  const signals = ["approve", "reject"].map((name) => job.waitForSignal(name).then(() => name));
-  const winner = await Promise.race(signals);
-
-  await directedStep(job, `on-${winner}`);
-  await job.waitForSignal("close");
-  return winner;
+function workflow(job: quorate.TaskJob, name: string): Promise<string> {
+  const directed = async (step: string) => void (await obey(job, step).next());
+  return new Workflows(job, directed, settings.change).run(name);
 }
-
-async function skip(job: quorate.TaskJob): Promise<string> {
-  await Promise.race([directedStep(job, "slow"), job.waitForSignal("skip")]);
-  await directedStep(job, "next");
-  return "done";
-}
-
-async function order(job: quorate.TaskJob): Promise<string> {
-  try {
-    await directedStep(job, "charge");
-    await job.spawn("ship", "plain", "");
-  } catch (error) {
-    if (error instanceof quorate.CancelledError) await directedStep(job, "refund");
-    throw error;
-  }
-  return "done";
-}
-
-async function upload(job: quorate.TaskJob): Promise<string> {
-  try {
-    await directedStep(job, "upload");
-  } finally {
-    await directedStep(job, "tidy");
-  }
-  return "done";
-}
-
-async function directedStep(job: quorate.TaskJob, name: string): Promise<void> {
-  await job.step(name, async () => void (await obey(job, name).next()));
-}
-
-const workflows = { race, skip, order, upload };
 
 worker.task("plain", async (job) => (await obey(job, null).next()).value);
-worker.task("generator", async function* (job) {
-  return yield* obey(job, null);
-});
-worker.task("workflow", (job) => workflows[job.text as keyof typeof workflows](job));
+if (settings.option !== "one-handler") {
+  worker.task("generator", async function* (job) {
+    return yield* obey(job, null);
+  });
+
+  const lenient = settings.option === "lenient" ? { strict: false } : {};
+  worker.task("workflow", (job) => workflow(job, job.text), lenient);
+  worker.session("turn", (job, message: string) => {
+    job.emit(message);
+    return workflow(job, message);
+  });
+}
 await (settings.tour ? (await load("./tour.js")).tour(settings.name) : worker.run());

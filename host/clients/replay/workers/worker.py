@@ -15,7 +15,8 @@ from quorate import Cancelled, ChildFailed, Job, Payload, PermanentError, StepFa
 Node = dict[str, Any]
 
 DEPLOY = os.environ.get("REPLAY_DEPLOY", "")
-VERSION = os.environ.get("REPLAY_VERSION")
+# `releases.py` edits this in a copy of the file.
+RELEASE = "release-a"
 # Set in the sandbox. See `hosted.py`.
 if PROXY := os.environ.get("REPLAY_URL"):
     os.environ["QUORATE_URL"] = PROXY
@@ -174,7 +175,7 @@ class Interpreter:
             case "bug":
                 raise NameError("drawn bug")
             case "spawn":
-                self.ask(node, is_undoing)
+                self.log("forget", self.ask(node, is_undoing)[0])
             case _:
                 await self.observe(node["id"], *self.ask(node, is_undoing))
 
@@ -183,7 +184,7 @@ class Interpreter:
             async with asyncio.TaskGroup() as group:
                 for part in parts:
                     group.create_task(self.run(part, is_undoing))
-        except ExceptionGroup as errors:
+        except BaseExceptionGroup as errors:
             raise max(errors.exceptions, key=lambda one: isinstance(one, Cancelled)) from None
 
     async def race(self, parts: list[Node], is_undoing: bool, cancels_losers: bool) -> None:
@@ -199,7 +200,9 @@ class Interpreter:
 def show(value: object) -> str:
     if isinstance(value, list):
         return ",".join(map(show, value))
-    return getattr(value, "name", "") + value.text if isinstance(value, Payload) else str(value)
+    if isinstance(value, Payload):
+        return getattr(value, "name", "") + value.text.strip('"')
+    return "" if value is None else str(value).lower()
 
 
 async def program(job: Job) -> str:
@@ -209,10 +212,14 @@ async def program(job: Job) -> str:
 
 async def turn(job: Job, programs: Any) -> str:
     interpreter = Interpreter(job)
-    interpreter.log("begin", "", DEPLOY)
+    interpreter.log("begin", RELEASE, DEPLOY)
     await interpreter.run(programs[int(DEPLOY)], False)
     interpreter.log("end", "")
     return "done"
+
+
+async def changing(job: Job) -> str:
+    return await turn(job, job.json())
 
 
 async def leaf(job: Job) -> str:
@@ -221,12 +228,13 @@ async def leaf(job: Job) -> str:
     return "passed"
 
 
-# The clients of earlier releases have no such options.
-worker = Worker(concurrency=64, version=VERSION) if VERSION else Worker(concurrency=64)
-options: dict[str, Any] = {"strict": True} if os.environ.get("REPLAY_STRICT") else {}
-worker.task("program", **options)(program)
+# Only tests/releases sets this, for the runs that a released client suspends with its options.
+if version := os.environ.get("REPLAY_VERSION"):
+    worker = Worker(concurrency=64, version=version, on_failure="pause")
+else:
+    worker = Worker(concurrency=64)
+worker.task(program)
+worker.task(changing)
 worker.task(leaf)
-if DEPLOY:
-    worker.session("pausing", on_failure="pause")(turn)
-    worker.session("strict")(turn)
+worker.session(turn)
 worker.run()

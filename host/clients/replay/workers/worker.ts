@@ -14,7 +14,9 @@ interface Node {
   name: string;
 }
 
-const { REPLAY_DEPLOY: deploy, REPLAY_VERSION: version, REPLAY_URL: proxy } = process.env;
+// `releases.py` edits this in a copy of the file.
+const RELEASE = "release-a";
+const { REPLAY_DEPLOY: deploy, REPLAY_URL: proxy } = process.env;
 // Set in the sandbox. See `hosted.py`.
 if (proxy) process.env.QUORATE_URL = proxy;
 
@@ -168,7 +170,7 @@ class Interpreter {
       case "bug":
         throw new ReferenceError("drawn bug");
       case "spawn":
-        return void this.ask(node, isUndoing);
+        return this.log("forget", this.ask(node, isUndoing)[0]);
       default:
         return this.observe(node.id, ...this.ask(node, isUndoing));
     }
@@ -183,16 +185,16 @@ async function joinAll(branches: Promise<unknown>[]): Promise<void> {
 
 function show(value: unknown): string {
   if (Array.isArray(value)) return value.map(show).join();
-  if (!(value instanceof Payload)) return String(value);
-  return ("name" in value ? String(value.name) : "") + value.text;
+  if (!(value instanceof Payload)) return String(value ?? "");
+  return ("name" in value ? String(value.name) : "") + value.text.replaceAll('"', "");
 }
 
 const program = (job: TaskJob) =>
   new Interpreter(job).run(job.json() as Node, false).then(() => "done");
 
-async function turn(job: SessionJob, programs: Node[]): Promise<string> {
+async function turn(job: TaskJob, programs: Node[]): Promise<string> {
   const interpreter = new Interpreter(job);
-  interpreter.log("begin", "", deploy);
+  interpreter.log("begin", RELEASE, deploy);
   await interpreter.run(programs[Number(deploy)] as Node, false);
   interpreter.log("end", "");
   return "done";
@@ -203,7 +205,8 @@ function leaf(job: TaskJob): string {
   return "passed";
 }
 
-const worker = new Worker({ concurrency: 64, ...(version && { version }) });
-if (deploy) worker.session("pausing", turn, { onFailure: "pause" }).session("strict", turn);
-const strict = Boolean(process.env.REPLAY_STRICT);
-await worker.task("program", program, { strict }).task("leaf", leaf).run();
+// Only tests/releases sets this, for the runs that a released client suspends with its options.
+const version = process.env.REPLAY_VERSION;
+const worker = new Worker({ concurrency: 64, ...(version && { version, onFailure: "pause" }) });
+worker.task("changing", (job) => turn(job, job.json() as Node[]));
+await worker.task("program", program).task("leaf", leaf).session("turn", turn).run();
