@@ -1,5 +1,7 @@
-//! Routing cost: a pick through a policy component compared with the native implementation, and a
-//! whole router, including leased batches and in-flight counts.
+//! Routing cost: a pick through each built-in balancer that only weighs load, and a whole router,
+//! including leased batches and in-flight counts. A policy's native build is timed too, if it has one.
+//!
+//! `QUORATE_BASELINE=DIR` also times each `DIR/NAME.wasm`, such as the built-ins of another release.
 //!
 //! Single picks are also reported in bare WebAssembly calls, timed just before each case, because
 //! that unit depends less on the machine's speed than nanoseconds do.
@@ -9,6 +11,7 @@
 mod component;
 
 use std::hint::black_box;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,12 +21,12 @@ use quorate_benches::{Case, Report};
 use quorate_dispatch::{
     Endpoints, GuardedPolicy, NativeSource, PolicyRef, PolicySource as _, Router, WorkItem,
 };
-use quorate_policy::native::NAMES;
 use quorate_policy::{Balancer, Feature, Observation, Outcome, Slot, by_name};
-use quorate_types::PolicyEpoch;
 use quorate_types::rng::Rng;
 use quorate_wasm::conformance::benchmark::BareCall;
-use quorate_wasm::{PolicyComponent, PolicyHost, PolicyLimits, builtin};
+use quorate_wasm::{
+    ComponentInfo, PolicyComponent, PolicyHost, PolicyLimits, builtin, can_decline,
+};
 
 const SEED: u64 = 7;
 const SIZES: [u32; 4] = [3, 60, 100, 1_000];
@@ -31,8 +34,21 @@ const BATCH: u32 = 64;
 /// Picks in flight at a router.
 const IN_FLIGHT: usize = 64;
 
-fn admit(host: &PolicyHost, name: &str) -> Arc<PolicyComponent> {
-    host.admit(builtin::find(name).unwrap().bytes).unwrap()
+/// Returns the cases of a built-in balancer: the baseline's component if there is one, and its own.
+fn components(host: &PolicyHost, name: &str) -> Vec<(&'static str, Arc<PolicyComponent>)> {
+    let mut cases = Vec::new();
+    if let Some(folder) = std::env::var_os("QUORATE_BASELINE") {
+        let bytes = std::fs::read(Path::new(&folder).join(format!("{name}.wasm"))).unwrap();
+        cases.push(("baseline", host.admit(&bytes).unwrap()));
+    }
+    cases.push(("component", host.admit(builtin::find(name).unwrap().bytes).unwrap()));
+    cases
+}
+
+fn batched_balancers() -> impl Iterator<Item = &'static str> {
+    let balancers = builtin::all().iter().filter(|one| one.world == builtin::World::Balancer);
+    let batched = balancers.filter(|one| !can_decline(&ComponentInfo::read(one.bytes).unwrap()));
+    batched.map(|one| one.name)
 }
 
 /// Gives a policy `count` endpoints with seeded load samples.
@@ -82,31 +98,34 @@ fn picks(criterion: &mut Criterion, report: &mut Report, host: &PolicyHost) {
     let modes: [(&str, u64, PickLoop); 2] =
         [("pick", 1, pick_once_each), ("pick-batch", u64::from(BATCH), pick_by_batch)];
     let mut bare = BareCall::new().unwrap();
-    for name in NAMES {
-        let component = admit(host, name);
+    for name in batched_balancers() {
+        let components = components(host, name);
         for (mode, ops, pick) in modes {
             for count in SIZES {
-                let mut native = by_name(name, b"", SEED).unwrap();
-                let mut plugin = Component::open(&component, SEED, None).guarded;
-                fill(native.as_mut(), count);
-                fill(&mut plugin, count);
                 let title = format!("{mode}/{name}/{count}");
                 let bare_call_ns = (ops == 1).then(|| bare.time().unwrap());
                 let mut group = report.group(criterion, &title);
-                let (mut key, mut plugin_key) = (0, 0);
-                report.run(&mut group, &title, Case::new("native").with_ops(ops), |iterations| {
-                    pick(native.as_mut(), &mut key, iterations);
-                });
-                let case = Case::new("component").with_ops(ops).with_bare_call(bare_call_ns);
-                report.run(&mut group, &title, case, |iterations| {
-                    pick(&mut plugin, &mut plugin_key, iterations);
-                });
+
+                for (label, component) in &components {
+                    let mut plugin = Component::open(component, SEED, None).guarded;
+                    fill(&mut plugin, count);
+                    let mut key = 0;
+                    let case = Case::new(*label).with_ops(ops).with_bare_call(bare_call_ns);
+                    report.run(&mut group, &title, case, |iterations| {
+                        pick(&mut plugin, &mut key, iterations);
+                    });
+                    assert_eq!(plugin.counters().read(), <_>::default(), "{title}: {label} failed");
+                }
+
+                if let Some(mut native) = by_name(name, b"", SEED) {
+                    fill(native.as_mut(), count);
+                    let mut key = 0;
+                    let case = Case::new("native").with_ops(ops);
+                    report.run(&mut group, &title, case, |iterations| {
+                        pick(native.as_mut(), &mut key, iterations);
+                    });
+                }
                 group.finish();
-                assert_eq!(
-                    plugin.counters().read(),
-                    <_>::default(),
-                    "{title}: the component failed"
-                );
             }
         }
     }
@@ -146,27 +165,25 @@ impl LoadedRouter {
 }
 
 fn routers(criterion: &mut Criterion, report: &mut Report, host: &PolicyHost) {
-    for name in ["round-robin", "least-used"] {
-        let component = admit(host, name);
+    for name in ["round-robin", "peak-ewma"] {
+        let components = components(host, name);
         let title = format!("router/{name}/100");
         let mut group = report.group(criterion, &title);
         for batch in [64, 256] {
-            let policy = PolicyRef {
-                name: name.to_owned(),
-                digest: component.digest(),
-                epoch: PolicyEpoch(1),
-                ..PolicyRef::default()
-            };
+            for (label, component) in &components {
+                let plugin = Component::open(component, SEED, None);
+                let counters = plugin.guarded.counters();
+                let mut router = LoadedRouter::new(Box::new(plugin), batch);
+                let case = Case::new(format!("{label}-{batch}"));
+                report.run(&mut group, &title, case, |iterations| router.route(iterations));
+                assert_eq!(counters.read(), <_>::default(), "{title}: {label} failed");
+            }
+
+            let policy = PolicyRef { name: name.to_owned(), ..PolicyRef::default() };
             let mut native = LoadedRouter::new(NativeSource.open(&policy, SEED, None), batch);
             report.run(&mut group, &title, Case::new(format!("native-{batch}")), |iterations| {
                 native.route(iterations);
             });
-            let plugin = Component::open(&component, SEED, None);
-            let counters = plugin.guarded.counters();
-            let mut router = LoadedRouter::new(Box::new(plugin), batch);
-            let case = Case::new(format!("component-{batch}"));
-            report.run(&mut group, &title, case, |iterations| router.route(iterations));
-            assert_eq!(counters.read(), <_>::default(), "{title}: the component failed");
         }
         group.finish();
     }

@@ -10,7 +10,6 @@ use quorate_cli::load::{POLL_WAIT, Plan, Report, Run};
 use quorate_client::Client;
 use quorate_types::TaskState;
 use quorate_types::limits::SUBMIT_BATCH_MAX;
-use quorate_types::problem::ProblemKind;
 use quorate_types::queue::ScopedName;
 use quorate_types::service::Consistency;
 use tokio::task::JoinSet;
@@ -147,13 +146,8 @@ async fn compare(large: &Quorate, queued: &str, results: &Results) -> anyhow::Re
 /// Checks that the cluster also counts no task as waiting, running or dead.
 async fn check_empty(quorate: &Quorate) -> anyhow::Result<()> {
     let id = ScopedName::new("default", "default");
-    match quorate.client(0).queue(&id, Consistency::Linearizable).await {
-        Ok(queue) => {
-            let is_completed = |state: &TaskState| *state == TaskState::Completed;
-            ensure!(queue.counts.keys().all(is_completed), "tasks remain: {:?}", queue.counts);
-        }
-        // An older binary has no such route.
-        Err(error) => ensure!(error.kind() == Some(ProblemKind::NotFound), error),
-    }
+    let queue = quorate.client(0).queue(&id, Consistency::Linearizable).await?;
+    let is_completed = |state: &TaskState| *state == TaskState::Completed;
+    ensure!(queue.counts.keys().all(is_completed), "tasks remain: {:?}", queue.counts);
     Ok(())
 }

@@ -21,7 +21,10 @@ use cluster::args::{list, number, runs_once, value};
 use cluster::etcd_comparison::{Row, compare};
 use cluster::table::{Table, note};
 use quorate_cli::load::Report;
+use serde_json::json;
 use tokio::runtime::Builder;
+
+const P99_MS_MAX: f64 = 100.0;
 
 /// The cases to run.
 struct Plan {
@@ -60,11 +63,30 @@ fn main() {
         let rows = runtime.block_on(measure(*nodes, &plan, &table));
         ours.extend(rows.into_iter().map(|row| (*nodes, row)));
     }
+
+    if plan.nodes.len() > 1 {
+        show_best_rates(&plan.nodes, &ours);
+    }
     if let Some(theirs) = theirs {
         let rows = theirs.lines().filter_map(Row::read);
         // The etcd cluster has three nodes.
         let ours = ours.into_iter().filter(|(nodes, _)| *nodes == 3).map(|(_, row)| row);
         note(&format!("\n{}", compare(&rows.chain(ours).collect::<Vec<_>>())));
+    }
+}
+
+/// For each number of voters, shows the fastest case whose p99 stays below the limit.
+fn show_best_rates(sizes: &[u8], rows: &[(u8, Row)]) {
+    note(&format!("\nThe highest rates with a p99 under {P99_MS_MAX} ms:\n"));
+    let table = Table::start("kv-best", &["voters", "way", "clients", "operations/s", "p99 ms"]);
+
+    for size in sizes {
+        let eligible = rows.iter().filter(|(nodes, row)| nodes == size && row.p99 < P99_MS_MAX);
+        let best = eligible.map(|(_nodes, row)| row).max_by(|a, b| a.rate.total_cmp(&b.rate));
+        if let Some(Row { mode, clients, rate, p99, .. }) = best {
+            let cells = [json!(size), json!(mode), json!(clients), json!(rate), json!(p99)];
+            table.row(cells);
+        }
     }
 }
 

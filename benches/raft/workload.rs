@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_ledger::{Command, Outcome, ShardCommand};
 use quorate_types::kv::{ClientId, KvOperation, KvRequest, Op, RequestId, Value};
-use quorate_types::{Submission, TaskDefinition, Time};
+use quorate_types::{Submission, TaskSpec, Time};
 
 const VALUE_BYTES: usize = 256;
 /// Number of distinct keys, which are overwritten repeatedly.
@@ -25,7 +25,7 @@ impl Workload {
         let command = match self {
             Self::Submit => {
                 let nonce = (0, client.into(), nth);
-                ShardCommand::Submit(vec![Submission::new(TaskDefinition::default(), nonce)])
+                ShardCommand::submit(vec![Submission::new(TaskSpec::default(), nonce)])
             }
             Self::Put => {
                 let key = format!("bench/{:08}", (nth * 31 + u64::from(client) * 977) % KEYS);

@@ -3,8 +3,8 @@
 
 #![allow(dead_code, reason = "each benchmark uses a different part")]
 
-#[path = "responder.rs"]
-mod responder;
+#[path = "stream_worker.rs"]
+mod stream_worker;
 #[path = "task_worker.rs"]
 mod task_worker;
 
@@ -19,17 +19,18 @@ use parking_lot::Mutex;
 use quorate_cli::load::{Outcome, POLL_WAIT, Plan, Report, Run, Sender};
 use quorate_cli::local::LocalAgent;
 use quorate_client::Client;
-use quorate_types::http::Registration;
+use quorate_types::http::{CallReport, Registration};
 use quorate_types::service::Consistency;
 use quorate_types::stream_protocol::{
     ClientFrame, PATH, PROTOCOL, ServerFrame, put_frame, read_frame, take_frame,
 };
 use quorate_types::view::{CallSpec, Submitted};
+use quorate_types::worker_stream::WorkRequest;
 use quorate_types::{TaskId, TraceId};
 use serde::Deserialize;
 use tokio::task::JoinSet;
 
-use self::responder::Responder;
+pub(crate) use self::stream_worker::StreamWorker;
 use self::task_worker::Exchanging;
 pub(crate) use self::task_worker::TaskWorker;
 use crate::cluster::{BenchCluster, TIMEOUT};
@@ -92,6 +93,10 @@ impl Quorate {
 
     pub(crate) fn note_submitted(&self, tasks: &[TaskId]) {
         self.tasks.lock().submitted.extend(tasks);
+    }
+
+    pub(crate) fn note_completed(&self, tasks: &[TaskId]) {
+        self.tasks.lock().completed.extend(tasks);
     }
 
     /// The number of acknowledged tasks that have no acknowledged completion.
@@ -180,23 +185,26 @@ impl Quorate {
     }
 
     /// Runs an external echo worker at each node, until the result is dropped.
-    pub(crate) async fn responders(
-        &self,
-        slots: u32,
-        wants_push: bool,
-    ) -> anyhow::Result<JoinSet<()>> {
+    pub(crate) async fn responders(&self, slots: u32) -> anyhow::Result<JoinSet<()>> {
         let mut responders = JoinSet::new();
-        let connections = self.connect(NODES).await?.into_iter().zip(self.connect(NODES).await?);
-        for (node, (polling, reporting)) in connections.enumerate() {
+
+        for (node, url) in self.cluster.local.urls().iter().enumerate() {
             let mut registration = Registration::new(format!("responder-{node}"), ["echo"], slots);
             registration.calls = true;
             let agent = self.client(node).register_worker(&registration).await?;
-            let responder = Responder { polling, reporting, agent, slots, wants_push };
-            responders.spawn(async move {
-                responder.run().await.expect("the responder keeps running");
-            });
+
+            let worker = StreamWorker::open(url, self.cluster.local.token(), agent, slots).await?;
+            responders.spawn(async { echo(worker).await.expect("the responder keeps running") });
         }
         Ok(responders)
+    }
+}
+
+async fn echo(mut worker: StreamWorker) -> anyhow::Result<()> {
+    loop {
+        for call in worker.next_work().await?.calls {
+            worker.send(WorkRequest::Reply(Box::new(CallReport::new(call.id, Ok(call.input)))))?;
+        }
     }
 }
 

@@ -6,7 +6,7 @@ import re
 import tempfile
 import time
 from collections.abc import AsyncIterator, Coroutine
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from subprocess import PIPE
 from typing import Any
@@ -43,6 +43,17 @@ class Cluster:
     def cpu_seconds(self) -> float:
         # These are the ids of Linux's clock_getcpuclockid(3). /proc counts only in steps of 10 ms.
         return sum(time.clock_gettime(~pid << 3 | 2) for pid in self._nodes)
+
+    def thread_seconds(self, name: str) -> float:
+        """The CPU time of the nodes' threads that have this name."""
+        nanoseconds = 0
+        for pid in self._nodes:
+            for thread in Path(f"/proc/{pid}/task").iterdir():
+                # A thread of a pool may end meanwhile.
+                with suppress(FileNotFoundError, ProcessLookupError):
+                    if (thread / "comm").read_text().strip() == name:
+                        nanoseconds += int((thread / "schedstat").read_text().split()[0])
+        return nanoseconds / 1e9
 
     def anonymous_mib(self) -> float:
         """The anonymous RSS of the largest node."""

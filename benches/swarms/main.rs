@@ -22,6 +22,9 @@ mod mesh;
 mod nats;
 #[path = "../raw/socket.rs"]
 mod socket;
+#[allow(dead_code, reason = "a broadcast needs no reply")]
+#[path = "../raw/stream_worker.rs"]
+mod stream_worker;
 
 use std::time::Duration;
 

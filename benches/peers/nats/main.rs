@@ -44,8 +44,6 @@ const WORKLOADS: [&str; 9] = [
     "library",
     "batches",
 ];
-/// The `external` workload also runs with workers that ask for no pushed calls.
-const POLLING: &str = "Quorate, polling";
 const WARM_UP: Duration = Duration::from_secs(1);
 /// Time for a cluster to finish its background work before the next one is measured.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -144,15 +142,12 @@ async fn compare(workload: &str, table: &Table) -> anyhow::Result<()> {
     let mut systems = vec![("NATS", System::Nats(Box::new(peer)), Vec::new())];
     let mut responders = Vec::new();
     let before = value("--before").map(|binary| ("before", binary));
-    let polling = (workload == "external").then(|| (POLLING, cluster::program()));
-    for (name, program) in
-        before.into_iter().chain([("Quorate", cluster::program())]).chain(polling)
-    {
+    for (name, program) in before.into_iter().chain([("Quorate", cluster::program())]) {
         let slots = number("--slots", ECHO_SLOTS.into()).try_into()?;
         let hosted = (workload != "external").then_some("dev-echo");
         let quorate = Quorate::start(&program, hosted.as_slice(), slots).await;
         if hosted.is_none() {
-            responders.push(quorate.responders(slots, name != POLLING).await?);
+            responders.push(quorate.responders(slots).await?);
         }
         if workload == "remote" {
             // This policy ignores locality, so two of three calls cross to another node.
