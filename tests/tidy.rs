@@ -15,6 +15,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("host/core/policy", &["types"]),
     ("host/core/membership", &["types"]),
     ("host/core/gossip", &["types"]),
+    ("host/core/worker", &["types"]),
     ("host/core/ledger", &["types", "signing"]),
     ("host/core/dispatch", &["types", "policy"]),
     ("host/core/balancer-sim", &["types", "policy"]),
@@ -71,7 +72,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("host/api", &["types", "signing"]),
-    ("host/client", &["types"]),
+    ("host/client", &["types", "worker"]),
     (
         "host/cli",
         &["types", "signing", "bft", "balancer-sim", "api", "client", "node", "sim", "registry"],
@@ -88,6 +89,7 @@ const EXTERNAL: &[(&str, &[&str])] = &[
     ("arc-malachitebft-core-types", &["bft"]),
     ("ed25519-zebra", &["signing"]),
     ("lz4_flex", &["ledger"]),
+    ("flate2", &["dispatch"]),
     ("libp2p", &["transport"]),
     ("libp2p-stream", &["transport"]),
     ("wasmtime", &["wasm"]),
@@ -106,7 +108,7 @@ const EXTERNAL: &[(&str, &[&str])] = &[
     ("opentelemetry-otlp", &["otlp"]),
     ("opentelemetry_sdk", &["otlp"]),
     ("rustls", &["http-egress", "registry", "api", "client"]),
-    ("hyper-rustls", &["http-egress"]),
+    ("hyper-rustls", &["http-egress", "client"]),
     ("clap", &["cli"]),
     ("anyhow", &["cli"]),
 ];
@@ -138,6 +140,7 @@ const KERNEL_MODULES: &[&str] = &[
 
 /// The ledger's modules, lowest first. Each may import only those before it.
 const LEDGER_MODULES: &[&str] = &[
+    "feature_level",
     "set_hash",
     "maps",
     "snapshot_parts",
@@ -187,6 +190,8 @@ const SHARD_MODULES: &[&str] = &[
     // The other parts and the operations, with what they borrow.
     "streams",
     "outbox",
+    "attachments",
+    "blob_rights",
     "epochs",
     "archive",
     "listing",
@@ -257,7 +262,11 @@ const AGENT_MODULES: &[&str] = &[
     "output",
     "gateway",
     "wasi",
+    "workflow_children",
+    "workflow_copy",
+    "workflow_halt",
     "workflow_history",
+    "workflow_steps",
     "workflow_run",
     "events",
     "session_state",
@@ -270,6 +279,9 @@ const AGENT_MODULES: &[&str] = &[
     "cluster_calls",
     "action_calls",
     "workflow_writes",
+    "lock_calls",
+    "workflow_entries",
+    "workflow_end",
     "workflow_calls",
     "replay_calls",
     "session_calls",
@@ -284,7 +296,24 @@ const AGENT_MODULES: &[&str] = &[
 ];
 
 /// The only module that may match the text of our own errors.
-const LEGACY_WORDING: &str = "host/core/types/src/base/error/legacy.rs";
+const STORED_WORDING: &str = "host/core/types/src/base/error/stored.rs";
+
+/// The lowest feature level that any code may name.
+const LEVEL_NAMED_MIN: u32 = 28;
+/// The constants for that level or a higher one, without their prefix `FEATURE_LEVEL_`.
+const CURRENT_LEVELS: [&str; 2] = ["SUPPORTED", "SAFE_RUNS"];
+/// The code that may name a lower one: the ledger, the migrations, and their tests.
+const OLD_LEVEL_OWNERS: &[&str] = &[
+    "host/core/ledger/",
+    "host/core/kernel/src/cluster/initial_raise.rs",
+    "host/core/kernel/src/kernel/tests/initial_raise.rs",
+    "host/core/kernel/src/kernel/tests/compat.rs",
+    "host/drivers/sim/src/scenarios/initial_raise.rs",
+    "tests/fixtures/",
+    "tests/processes/cluster/feature_levels.rs",
+    "tests/processes/compat/",
+    "tests/tidy.rs",
+];
 
 /// The files that may implement one of the ledger's state machines. Other code belongs to a part.
 const STATE_MACHINE_FILES_MAX: usize = 4;
@@ -513,6 +542,43 @@ fn agent_modules_import_only_lower_modules() {
     assert_none("imports in the WASM host's agent that could form a cycle", &violations);
 }
 
+/// Whether a line names a level below [`LEVEL_NAMED_MIN`], by one of the ledger's constants or by a
+/// number, as in `feature_level() >= 26` or "requires feature level 26".
+fn names_old_level(line: &str) -> bool {
+    let is_current = |name: &str| CURRENT_LEVELS.iter().any(|current| name.starts_with(current));
+    if !line.split("FEATURE_LEVEL_").skip(1).all(is_current) {
+        return true;
+    }
+
+    let line = line.to_lowercase().replace(['_', '-'], " ");
+    let mentions =
+        ["feature level", "featurelevel", "knows level", "supported level", ".supports("];
+    let mut after_mentions = mentions.into_iter().flat_map(|mention| line.split(mention).skip(1));
+    after_mentions.any(|rest| {
+        let rest =
+            rest.trim_start_matches(|c| " ()<>=!:\"".contains(c)).trim_start_matches("some(");
+        let digits = rest.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
+        digits.parse::<u32>().is_ok_and(|level| (1..LEVEL_NAMED_MIN).contains(&level))
+    })
+}
+
+#[test]
+fn only_the_ledger_and_the_migrations_name_an_old_level() {
+    for line in ["cx.supports(26)", "level >= FEATURE_LEVEL_BLOBS", "/// Needs feature level 27."] {
+        assert!(names_old_level(line), "{line}");
+    }
+
+    let mut violations = Vec::new();
+    for (name, text) in all_sources() {
+        if OLD_LEVEL_OWNERS.iter().any(|owner| name.starts_with(owner)) {
+            continue;
+        }
+        let lines = (1..).zip(text.lines()).filter(|(_number, line)| names_old_level(line));
+        violations.extend(lines.map(|(number, line)| format!("{name}:{number}: {}", line.trim())));
+    }
+    assert_none("feature levels at which no node serves, or that every node has", &violations);
+}
+
 /// A search for a phrase in the usual names of an error's text. The simulator's checkers are tests.
 #[test]
 fn error_text_is_matched_in_one_module() {
@@ -521,13 +587,14 @@ fn error_text_is_matched_in_one_module() {
     let searches_text = |line: &str| {
         let calls = texts.iter().flat_map(|text| searches.map(|search| format!("{text}{search}")));
         let mut arguments = calls.filter_map(|call| Some(line.split_once(&call)?.1));
-        // A character and the HTTP library's message are not our errors' wording.
-        arguments.any(|it| !["'", "\"invalid HTTP"].iter().any(|ok| it.starts_with(ok)))
+        // A character, and the messages of the HTTP library and wasmtime, are not our errors' wording.
+        let foreign = ["'", "\"invalid HTTP", "\"fuel allocated"];
+        arguments.any(|it| !foreign.iter().any(|ok| it.starts_with(ok)))
     };
 
     let mut violations = Vec::new();
     for (file, code) in sources_below("host/") {
-        if !file.starts_with("drivers/sim/") && !LEGACY_WORDING.ends_with(&file) {
+        if !file.starts_with("drivers/sim/") && !STORED_WORDING.ends_with(&file) {
             let lines = (1..).zip(code.lines()).filter(|(_number, line)| searches_text(line));
             violations.extend(lines.map(|(number, line)| format!("{file}:{number}: {line}")));
         }
@@ -578,6 +645,8 @@ const LIMITS_WITHOUT_USAGE: &[&str] = &[
     "kv/mod.rs",
     "shard/journals/large_values.rs",
     "shard/journals/space.rs",
+    // The disks, which `doctor` and the metrics report for each node.
+    "query/disk_space.rs",
     // Limits on one agent's keys, and on one role.
     "kv/quota.rs",
     "system/agents/standby.rs",
@@ -674,7 +743,7 @@ fn every_ignored_test_runs_in_ci_or_in_a_soak_suite() {
             "seeds" => "host/drivers/sim/tests/seeds",
             "processes" => "tests/processes/",
             "toolchains" => "tests/processes/cli/plugins",
-            "upgrade" => "tests/processes/compat/rolling_upgrade.rs",
+            "upgrade" if line.contains("/rolling_upgrade") => "tests/processes/",
             _ => return true,
         };
         !line.starts_with(location) || !soak.contains(&format!("suite_{suite}()"))

@@ -1,7 +1,7 @@
 // A `quorate dev` cluster in a temporary folder, and a client of its API.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
+import { execFile, spawn } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -10,6 +10,7 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
 
 const BINARY =
   process.env.QUORATE_BIN ?? fileURLToPath(new URL("../../target/debug/quorate", import.meta.url));
@@ -26,15 +27,23 @@ export async function until(what, attempt) {
   assert.fail(`${what}: not within ${WAIT_MS} ms`);
 }
 
+const SHOWS_ERRORS = ["ignore", "pipe", "inherit"];
+
+/** Returns the line that a process prints once it is ready. */
+async function firstLine(child, name) {
+  const lines = createInterface(child.stdout);
+  const [line] = await Promise.race([once(lines, "line"), once(child, "exit")]);
+  assert.equal(typeof line, "string", `${name} exited with ${line} before it was ready`);
+  return line;
+}
+
 export async function startCluster(nodes) {
   const home = mkdtempSync(join(tmpdir(), "quorate-browser-"));
   const env = { PATH: process.env.PATH, HOME: home, XDG_CONFIG_HOME: home, XDG_STATE_HOME: home };
   const args = ["dev", "--nodes", `${nodes}`, "--data", join(home, "data"), "-o", "jsonl"];
-  const dev = spawn(BINARY, args, { env, stdio: ["ignore", "pipe", "inherit"] });
+  const dev = spawn(BINARY, args, { env, stdio: SHOWS_ERRORS });
   const exited = once(dev, "exit");
-  const [line] = await Promise.race([once(createInterface(dev.stdout), "line"), exited]);
-  assert.equal(typeof line, "string", "`quorate dev` exited before it was ready");
-  const { urls, token, dashboard } = JSON.parse(line);
+  const { urls, token, dashboard } = JSON.parse(await firstLine(dev, "`quorate dev`"));
   const admin = { authorization: `Bearer ${token}`, "content-type": "application/json" };
 
   /** Sends a request as the admin, and returns its JSON. Retries while the node is unavailable. */
@@ -84,24 +93,36 @@ export async function startCluster(nodes) {
     return response.status;
   }
 
-  const proxies = [];
+  const children = [];
+  const asAdmin = { env: { ...env, QUORATE_URL: urls[0], QUORATE_TOKEN: token } };
 
   /** Runs `quorate agent proxy` with these arguments until the cluster stops. */
   function proxy(...args) {
-    const options = {
-      env: { ...env, QUORATE_URL: urls[0], QUORATE_TOKEN: token },
-      stdio: "ignore",
-    };
-    proxies.push(spawn(BINARY, ["agent", "proxy", ...args], options));
+    children.push(spawn(BINARY, ["agent", "proxy", ...args], { ...asAdmin, stdio: "ignore" }));
+  }
+
+  /** Starts a worker node in a process of its own, and returns that once the node serves. */
+  async function joinWorkerNode(name) {
+    const invite = ["cluster", "invite", "--role", "worker"];
+    const { stdout } = await promisify(execFile)(BINARY, invite, asAdmin);
+
+    const start = ["node", "start", "--dir", join(home, name), "--name", name];
+    const addresses = ["--listen", "127.0.0.1:0", "--api-listen", "127.0.0.1:0"];
+    const variables = { ...env, QUORATE_JOIN: stdout.trim() };
+    const node = spawn(BINARY, [...start, ...addresses], { env: variables, stdio: SHOWS_ERRORS });
+    children.push(node);
+
+    await firstLine(node, "`quorate node start`");
+    return node;
   }
 
   async function stop() {
     heartbeats.forEach(clearInterval);
-    proxies.forEach((child) => child.kill("SIGKILL"));
+    children.forEach((child) => child.kill("SIGKILL"));
     dev.kill("SIGTERM");
     await exited;
     rmSync(home, { recursive: true, force: true, maxRetries: 5 });
   }
 
-  return { dashboard, request, call, passThrough, worker, proxy, stop };
+  return { dashboard, request, call, passThrough, worker, proxy, joinWorkerNode, stop };
 }

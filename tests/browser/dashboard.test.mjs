@@ -8,7 +8,10 @@ import { delimiter, join } from "node:path";
 import test from "node:test";
 
 import { WAIT_MS, startCluster, until } from "./cluster.mjs";
+import { layout } from "./layout.mjs";
+import { failingRequests, lostNodes } from "./outages.mjs";
 import { pauses } from "./pauses.mjs";
+import { reasons } from "./reasons.mjs";
 import { resources } from "./resources.mjs";
 import { routing } from "./routing.mjs";
 import { sessions } from "./sessions.mjs";
@@ -315,6 +318,9 @@ async function oneNode(t, { cluster, page, base, open, see, button }) {
   await sessions(t, { cluster, page, base, open, see, button, confirm });
   await pauses(t, { cluster, page, open, see, button, confirm });
   await traffic(t, { cluster, page, base, open, see });
+  await reasons(t, { cluster, page, base, open, see, button, confirm });
+  await failingRequests(t, { cluster, page, open, see, button });
+  await layout(t, { cluster, page, open, see });
 }
 
 /** Four nodes are the fewest that form a council. */
@@ -363,6 +369,8 @@ async function fourNodes(t, { cluster, page, open, see, button }) {
     }
     assert.equal(backgrounds.size, 2);
   });
+
+  await lostNodes(t, { cluster, page, open, see });
 }
 
 for (const [nodes, scenarios] of [

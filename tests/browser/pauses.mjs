@@ -155,7 +155,7 @@ export async function pauses(t, { cluster, page, open, see, button, confirm }) {
     await screenshot("versions");
     await page.getByRole("link", { name: "support" }).click();
     assert.equal(await fact("Version").innerText(), `${VERSION} 1 run`);
-    await request("POST", `/v1/tasks/${id}/cancel`);
+    await request("POST", `/v1/tasks/${id}/cancel?grace_ms=0`);
   });
 
   await t.test("paused runs are retried together, and a paused queue is left alone", async () => {

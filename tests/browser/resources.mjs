@@ -83,19 +83,6 @@ export async function resources(t, { cluster, page, base, open, see, button }) {
     await screenshot("caps");
     await request("DELETE", "/v1/quotas/caps");
     await request("DELETE", "/v1/kv/capped");
-    // The next test must load the quotas again.
-    await open(`keys${SCOPE}`);
-    await see(".empty", "This namespace has no keys.");
-  });
-
-  await t.test("a feature level without quotas is explained, and is no error", async () => {
-    const pattern = "**/v1/quotas?*";
-    const json = { detail: "quotas need feature level 21" };
-    await page.route(pattern, (route) => route.fulfill({ status: 409, json }));
-    await open(`quotas${SCOPE}`);
-    await see(".notice.info", "Quotas need feature level 21");
-    await page.unroute(pattern);
-    await cell("team", "The whole namespace");
   });
 
   await t.test("a schedule is paused and resumed, and links to its tasks", async () => {

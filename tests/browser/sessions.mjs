@@ -115,11 +115,12 @@ export async function sessions(t, { cluster, page, base, open, see, button, conf
     await page.reload();
     await button("Send signal").click();
 
-    await request("POST", `/v1/tasks/${next}/cancel`);
+    await request("POST", `/v1/tasks/${next}/cancel?grace_ms=0`);
     const last = await send("and order 1044");
     await (await lease())("journal", { entries: [APPROVAL], suspend: { on: ["approve"] } });
     await button("Send signal", dialog).click();
-    await see("#toast .bad", next);
+    await see("dialog [role=alert]", next);
+    await button("Go back", dialog).click();
     assert.deepEqual((await request("GET", `/v1/tasks/${last}`)).waiting.on, ["approve"]);
   });
 
@@ -132,9 +133,11 @@ export async function sessions(t, { cluster, page, base, open, see, button, conf
     await see(".empty", "The state is empty.");
   });
 
+  let labelledTask;
   await t.test("a task's events continue after a retry, and only the latest are kept", async () => {
     // This label does not make a turn.
     const id = await submit({ labels: { "quorate.session": "customer-42" } });
+    labelledTask = id;
     const first = await lease();
     await first("journal", { entries: [{ name: "a", value: "1" }], events: numbered(1, 1) });
     await first("fail", { reason: "broken", retry: false });
@@ -190,6 +193,7 @@ export async function sessions(t, { cluster, page, base, open, see, button, conf
     await page.keyboard.press("Enter");
     const { task } = await worker.lease();
     await see("#toast", task);
+    assert.equal((await request("GET", `/v1/tasks/${task}`)).spec.input.text, "bye");
 
     await page.goto(cluster.dashboard);
     await see("aside", "admin role");
@@ -197,7 +201,10 @@ export async function sessions(t, { cluster, page, base, open, see, button, conf
     await confirm("Delete session", "is deleted");
     await see("h1", "Sessions");
     assert.equal(await page.getByRole("link", { name: "customer-42" }).count(), 0);
-    const { state, spec } = await request("GET", `/v1/tasks/${task}`);
-    assert.deepEqual([state, spec.input.text], ["cancelled", "bye"]);
+
+    // The turns are gone, and the task that merely has their label stays.
+    const labelled = `/v1/tasks?namespace=${namespace}&label=quorate.session=customer-42`;
+    const remaining = (await request("GET", labelled)).tasks.map(({ id }) => id);
+    assert.deepEqual(remaining, [labelledTask]);
   });
 }

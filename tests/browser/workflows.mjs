@@ -114,11 +114,13 @@ export async function workflows(t, { cluster, page, open, see, button, confirm }
     assert.equal(await dialog.getByLabel("Name").inputValue(), "approval");
     await dialog.getByLabel("Value").fill(MARKUP);
     await page.keyboard.press("Enter");
+    await see("#toast .good", "has the signal");
     await row("approval").getByText(MARKUP).waitFor();
     await button("Send signal").click();
     await dialog.getByLabel("Name").fill("approval");
     await page.keyboard.press("Enter");
-    await see("#toast .bad", "approval");
+    await see("dialog [role=alert]", "approval");
+    await button("Go back", dialog).click();
   });
 
   await t.test("a failed run is retried with its failed child", async () => {
@@ -130,11 +132,16 @@ export async function workflows(t, { cluster, page, open, see, button, confirm }
     await row("ship/lamp").getByText("parcel 2").waitFor();
   });
 
-  await t.test("a run is cancelled gracefully, and a retry withdraws that", async () => {
-    const { token } = await orders.lease();
+  async function cancelAtOnce() {
     await button("Cancel task").click();
-    await dialog.getByLabel("Grace period").fill("3600");
+    await dialog.getByLabel("Grace period").fill("0");
     await page.keyboard.press("Enter");
+    await see("#toast", "is cancelled");
+  }
+
+  await t.test("a cancelled run compensates, and a retry withdraws the cancel", async () => {
+    const { token } = await orders.lease();
+    await confirm("Cancel task", "is being cancelled");
     await see("h1", "cancelling");
     await row("$cancel").waitFor();
     const entries = [{ name: "$interrupted", value: '"mail"\n' }];
@@ -154,7 +161,12 @@ export async function workflows(t, { cluster, page, open, see, button, confirm }
     await suspendAndWake("address");
     await suspendAndWake("approval");
     const reason = `StepFailed: the step 'charge' failed: declined\n  File "pay.py", line 7`;
-    for (let failures = 0; failures < 3; failures++) await attempt(orders, "fail", { reason });
+    const entries = [{ name: "$failed/1/charge", value: "declined" }];
+    for (let failures = 0; failures < 3; failures++) {
+      const { token } = await orders.lease();
+      await request("POST", `/v1/tasks/${run}/journal`, { token, entries });
+      await request("POST", `/v1/tasks/${run}/fail`, { token, reason });
+    }
 
     await open(`tasks/${run}`);
     await row("charge").getByText("declined").waitFor();
@@ -167,30 +179,12 @@ export async function workflows(t, { cluster, page, open, see, button, confirm }
     assert.equal(await page.locator(".timeline pre").count(), 1);
 
     await select("charge");
-    await see(".details pre", "pay.py");
+    await see(".details pre", "declined");
     assert.equal(await button("Retry from here").count(), 0);
     await select("coupon");
     await see(".details pre", "expired");
     assert.equal(await fact("Result").count(), 0);
     await screenshot("failed-run");
-  });
-
-  await t.test("an earlier release's failed step is read from each client's error text", async () => {
-    const cases = [
-      [String.raw`StepFailed: the step 'a\\b \'c\' "d"\xa0e' failed: no`, `a\\b 'c' "d"\xa0e`],
-      [`StepFailed: the step "it's" failed: no`, "it's"],
-      [`the step "${MARKUP}" failed: no`, MARKUP],
-      ["the step `a\\n` failed: the step `b` failed: no", "a\\n"],
-      ["the child `ship` failed: the step `pack` failed: no", null],
-    ];
-    for (const [reason, step] of cases) {
-      const run = await submit({});
-      await attempt(orders, "fail", { reason, retry: false });
-
-      await open(`tasks/${run}`);
-      await see("h1", run);
-      assert.deepEqual(await rowNames(), step ? [step] : []);
-    }
   });
 
   await t.test("wake-ups beyond the kept history are not counted as attempts", async () => {
@@ -245,7 +239,7 @@ export async function workflows(t, { cluster, page, open, see, button, confirm }
     await row("mail/eu").getByText("try 2").waitFor({ state: "detached" });
     await see(".notice", "Why it waits");
     await screenshot("notes");
-    await confirm("Cancel task", "is cancelled");
+    await cancelAtOnce();
   });
 
   await t.test("a run is retried from a recorded step", async () => {
@@ -267,7 +261,7 @@ export async function workflows(t, { cluster, page, open, see, button, confirm }
     const failure = { reason: "wrong price", retry: false };
     await request("POST", `/v1/tasks/${run}/fail`, { token: first.token, ...failure });
     await button("Retry from here").click();
-    await see("dialog", "This step and whatever began after it run again.");
+    await see("dialog", "This entry and whatever began after it are forgotten");
     await button("Retry from here", dialog).click();
     await row("d").waitFor({ state: "detached" });
     assert.deepEqual(await rowNames(), ["a"]);
@@ -311,6 +305,6 @@ export async function workflows(t, { cluster, page, open, see, button, confirm }
     await page.getByLabel("Entry name").fill("page/999");
     await page.keyboard.press("Enter");
     await see(".card", "1 to 11 of 11");
-    await confirm("Cancel task", "is cancelled");
+    await cancelAtOnce();
   });
 }

@@ -76,9 +76,9 @@ class Example:
     def kill_worker(self):
         self._processes["worker"].kill()
 
-    def deploy(self, version, *, is_broken=False):
+    def deploy(self, *, addition="", is_broken=False):
         """Drains the worker, and starts another. A broken one raises a `NameError` in each turn."""
-        source = (EXAMPLE / "support.py").read_text()
+        source = (EXAMPLE / "support.py").read_text() + addition
         if is_broken:
             assert "run_agent(job, support," in source
             source = source.replace("run_agent(job, support,", "run_agent(job, suport,")
@@ -87,7 +87,7 @@ class Example:
 
         self._processes["worker"].terminate()
         self._processes["worker"].wait()
-        self._restart("worker", [str(script)], VERSION=version)
+        self._restart("worker", [str(script)])
 
     def open_gates(self):
         for gate in self.model.gates.values():
@@ -105,9 +105,10 @@ class DevExample(Example):
         self._client = self.cluster.client()
         return os.environ | {"QUORATE_URL": self.cluster.url, "QUORATE_TOKEN": self.cluster.token}
 
-    def deploy(self, version, **options):
-        super().deploy(version, **options)
-        until(lambda: any(agent.version == version for agent in self._client.agents()))
+    def deploy(self, **options):
+        earlier = {agent.id for agent in self._client.agents()}
+        super().deploy(**options)
+        until(lambda: any(agent.id not in earlier for agent in self._client.agents()))
 
     def session(self, page: Page) -> Session:
         return self._client.session("chat", page.url.partition("#")[2])

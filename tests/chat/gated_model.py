@@ -32,6 +32,9 @@ class GatedModel(ThreadingHTTPServer):
         # The messages of the latest request that was answered.
         self.messages: list[Any] = []
 
+    def refuses(self, messages: list[Any]) -> bool:
+        return False
+
     def choices(self, request: Any) -> Iterator[dict[str, object]]:
         self.messages = request["messages"]
         roles = [message["role"] for message in request["messages"]]
@@ -91,7 +94,8 @@ class _Handler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         request = json.loads(self.rfile.read(int(self.headers["content-length"])))
-        if self.server.is_down or not _has_all_returns(request["messages"]):
+        is_refused = self.server.refuses(request["messages"])
+        if self.server.is_down or is_refused or not _has_all_returns(request["messages"]):
             self.send_response(503 if self.server.is_down else 400)
             # The `openai` package would wait between its own tries, in time that cannot be skipped.
             self.send_header("x-should-retry", "false")

@@ -10,6 +10,7 @@ import sys
 import unittest
 from collections import defaultdict
 from pathlib import Path
+from urllib.request import Request, urlopen
 
 import pytest
 from pydantic_ai import (
@@ -154,7 +155,8 @@ def test_history_has_only_the_completed_turns(chat):
     chat.start(script.agent, history="history")
     chat.finish()
     chat.send("fails")
-    assert chat.client.wait(chat.turn, timeout=WAIT).state == "dead-letter"
+    until(lambda: chat.session.info().status == "paused")
+    chat.client.cancel(chat.turn, grace=0)
     chat.send("again")
 
     assert chat.finish() == "bye"
@@ -478,7 +480,7 @@ class TestSurface(unittest.TestCase):
         check(self, "python-pydantic-ai.txt", [quorate.pydantic_ai])
 
 
-def test_state_holds_messages_in_the_form_of_the_library(chat):
+def test_state_holds_messages_in_the_form_of_the_library(cluster, chat):
     result = Agent("test").run_sync(["hi", BinaryContent(b"\xff", media_type="audio/wav")])
 
     async def run(job, _):
@@ -488,5 +490,11 @@ def test_state_holds_messages_in_the_form_of_the_library(chat):
 
     chat.start_with(run)
     assert chat.finish()[-1] == result.all_messages()[-1]
-    assert chat.session.state("history") == json.loads(result.all_messages_json())
-    assert chat.session.state("usage")["requests"] == 1
+    assert chat.session.state("history") == result.all_messages()
+    assert chat.session.state("usage").requests == 1
+
+    # Other readers get the stored JSON.
+    url = f"{cluster.url}/v1/sessions/{chat.session.capability}/one/state?key=history"
+    with urlopen(Request(url, headers={"authorization": f"Bearer {cluster.token}"})) as response:
+        stored = json.load(response)["values"]["history"]["text"]
+    assert json.loads(stored) == json.loads(result.all_messages_json())

@@ -80,17 +80,6 @@ def test_history_in_an_older_form_is_appended_to(turns: Turns, writes: Writes) -
     assert writes == [("set", 2), ("append", 2)]
 
 
-def test_older_cluster_gets_the_whole_history(
-    turns: Turns, writes: Writes, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("quorate._workflow.settings.LEVEL_PAUSES", 1000)
-    turns.deploy(Script(["1"], ["2"]).agent)
-    converse(turns, "one", "two")
-
-    assert turns.history() == FIRST + SECOND
-    assert writes == [("set", 2), ("set", 4)]
-
-
 def test_two_runs_in_one_turn_append_both(turns: Turns, writes: Writes) -> None:
     script = Script(["1"], ["2"], ["1"], ["2"])
 

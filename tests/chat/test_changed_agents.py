@@ -62,7 +62,7 @@ BOTH = [call("a", "refund", amount=50), call("b", "credit", amount=50)]
 
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("kept", ["refund", "credit"])
-@pytest.mark.parametrize("on_failure", ["pause", "fail"])
+@pytest.mark.parametrize("on_failure", [None, "fail"])
 def test_both_questions_count_after_one_approval_is_removed(turns, form, kept, on_failure):
     shop = Shop(turns, form, on_failure=on_failure)
     shop.deploy(BOTH, guarded={"refund", "credit"})
@@ -130,7 +130,7 @@ def released_client(tmp_path_factory):
     return folder
 
 
-@pytest.mark.parametrize("today", ["unchanged", "pausing", "without-approvals"])
+@pytest.mark.parametrize("today", ["unchanged", "without-approvals"])
 def test_a_turn_that_the_release_suspended_repeats_nothing(
     cluster, turns, released_client, tmp_path, today
 ):

@@ -52,13 +52,13 @@ def test_a_ten_second_outage_of_the_model(app, page):
 
 def test_a_name_error_that_is_repaired_a_minute_later(app, page):
     ask_for_refund(page)
-    app.deploy("broken", is_broken=True)
+    app.deploy(is_broken=True)
     approve(page)
     send(page, FOLLOW_UP)
     app.cluster.skip_time(60)
     assert app.refunds() == 0
 
-    app.deploy("repaired")
+    app.deploy(addition="# Repaired.\n")
     app.cluster.skip_time(60)
     expect_page(page, [*APPROVED, reply(1), *follow_up(2)])
     assert app.refunds() == 1
@@ -76,7 +76,7 @@ def test_one_refund_through_an_outage_a_broken_deploy_a_stop_and_a_reload(app, p
     expect_page(page, APPROVED)
 
     # The next message wakes the turn, which now meets a broken deploy.
-    app.deploy("broken", is_broken=True)
+    app.deploy(is_broken=True)
     app.model.is_down = False
     send(page, FOLLOW_UP)
     app.cluster.skip_time(3600)
@@ -85,7 +85,7 @@ def test_one_refund_through_an_outage_a_broken_deploy_a_stop_and_a_reload(app, p
     screenshot(page, "paused")
 
     app.model.gates["reply"].clear()
-    app.deploy("dev")
+    app.deploy()
     begun = [*APPROVED, ANSWERS["reply"][0]]
     expect_page(page, begun, queued=[FOLLOW_UP])
     page.get_by_role("button", name="Stop", exact=True).click()

@@ -23,7 +23,7 @@ class Engine:
         self._outputs = {}
 
         worker = cluster.worker()
-        worker.task("agent", strict=True)(self._handle)
+        worker.task("agent")(self._handle)
         cluster.start(worker)
 
     async def _handle(self, job):
@@ -32,7 +32,7 @@ class Engine:
         except PermanentError as error:
             output = error.__cause__ or error
 
-        # A new step makes the strict handler check that the replay has skipped nothing.
+        # A new step makes the handler check that the replay has skipped nothing.
         for attempt in range(1, job.attempt + 1):
             await job.step(f"end-{attempt}", int)
         self._outputs[job.id] = output

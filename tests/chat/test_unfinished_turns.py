@@ -19,7 +19,7 @@ from quorate.pydantic_ai._calls import NOT_RUN, UNKNOWN
 HI = "user-prompt: hi"
 WORDS = [f"{word} " for word in ["I", "have", "sent", "the", "money", "back", "to", "you"]]
 
-with_and_without_pausing = pytest.mark.parametrize("on_failure", ["pause", "fail"])
+with_and_without_pausing = pytest.mark.parametrize("on_failure", [None, "fail"])
 
 
 async def forever():
@@ -155,8 +155,9 @@ def test_a_stop_aborts_an_interruptible_tool(turns):
     assert_next_turn_sees(turns, script, [HI, "call a", f"a: {UNKNOWN}"])
 
 
-@pytest.mark.parametrize("wrapper", ["hook", "task group"])
-def test_a_stop_that_a_tool_catches_or_wraps(turns, wrapper):
+@pytest.mark.parametrize("wrapper", ["hook", "task group", "gather"])
+@pytest.mark.parametrize("is_stop", [True, False], ids=["stop", "cancel"])
+def test_a_stop_that_a_tool_catches_or_wraps(turns, wrapper, is_stop):
     async def tell_the_model(ctx, *, call, tool_def, args, error):
         if wrapper != "hook":
             raise error
@@ -167,17 +168,24 @@ def test_a_stop_that_a_tool_catches_or_wraps(turns, wrapper):
     expert = Script(["Well", forever], name="expert")
 
     @script.agent.tool_plain(durable=False)
-    async def ask() -> None:
-        async with asyncio.TaskGroup() as group:
-            group.create_task(expert.agent.run("hi"))
+    async def ask() -> str:
+        if wrapper == "gather":
+            await asyncio.gather(expert.agent.run("hi"), return_exceptions=True)
+        else:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(expert.agent.run("hi"))
+        return "no answer"
 
     turns.deploy(script.agent)
     turns.send()
     until(lambda: turns.events("text"))
 
-    turns.stop()
+    if is_stop:
+        turns.stop()
+    else:
+        turns.client.cancel(turns.turn)
     assert turns.wait() == "cancelled"
-    result = "it failed" if wrapper == "hook" else UNKNOWN
+    result = "no answer" if wrapper == "gather" else UNKNOWN
     assert_next_turn_sees(turns, script, [HI, "call a", f"a: {result}"])
 
 
@@ -241,7 +249,7 @@ def test_a_replay_of_a_stopped_turn_keeps_the_same_answer(turns):
 
 
 @with_and_without_pausing
-def test_a_failed_turn_keeps_its_calls_only_if_the_handler_pauses(turns, on_failure):
+def test_a_failed_turn_keeps_its_calls(turns, on_failure):
     calls = [
         call("a", "pay", amount=-1),
         call("b", "wrapped"),
@@ -263,7 +271,7 @@ def test_a_failed_turn_keeps_its_calls_only_if_the_handler_pauses(turns, on_fail
 
     returns = ["a: the amount is negative", "b: inner", f"c: {UNKNOWN}", f"d: {NOT_RUN}"]
     kept = [HI, "call x", "x: 1", *[f"call {id}" for id in "abcd"], *returns]
-    assert_next_turn_sees(turns, script, kept if on_failure == "pause" else [])
+    assert_next_turn_sees(turns, script, kept)
 
 
 def test_a_call_is_saved_before_it_begins(turns):
@@ -282,7 +290,7 @@ def test_a_call_is_saved_before_it_begins(turns):
     turns.deploy(script.agent)
     turns.send()
     payment.await_arrival()
-    turns.client.cancel(turns.turn)
+    turns.client.cancel(turns.turn, grace=0)
     payment.open()
 
     assert turns.wait() == "cancelled"
@@ -308,15 +316,16 @@ def test_a_stopped_turn_that_cannot_replay_keeps_its_saves(turns):
     assert_next_turn_sees(turns, script, [HI, "call a", f"a: {NOT_RUN}"])
 
 
-def test_a_cancel_without_the_option_leaves_the_history_unchanged(turns):
+@with_and_without_pausing
+def test_a_cancel_keeps_the_words_as_a_stop_does(turns, on_failure):
     script = Script([*WORDS, forever], ["bye"])
-    turns.deploy(script.agent, on_failure="fail")
+    turns.deploy(script.agent, on_failure=on_failure)
     turns.send()
-    until(lambda: turns.events("text"))
+    until(lambda: len(turns.events("text")) == len(WORDS))
 
-    turns.client.cancel(turns.turn, grace=WAIT)
+    turns.client.cancel(turns.turn)
     assert turns.wait() == "cancelled"
-    assert_next_turn_sees(turns, script, [])
+    assert_next_turn_sees(turns, script, [HI, f"text: {''.join(WORDS)}"])
 
 
 def test_a_stop_of_a_turn_whose_tool_keeps_failing(turns):

@@ -24,7 +24,7 @@ class Turns:
 
         self.deploy_handler(run, **options)
 
-    def deploy_handler(self, run, *, on_failure="pause"):
+    def deploy_handler(self, run, *, on_failure=None):
         self.close()
         self._worker = self._cluster.worker(version=f"v{next(_numbers)}", on_failure=on_failure)
 

@@ -1,6 +1,6 @@
 """A worker that also runs on the released client. It logs each model request and tool call.
 
-Usage: upgraded_worker.py CAPABILITY LOG unchanged|pausing|without-approvals
+Usage: upgraded_worker.py CAPABILITY LOG unchanged|without-approvals
 """
 
 import json
@@ -59,10 +59,10 @@ def pay(amount: int) -> None:
     log(f"pay {amount}")
 
 
-worker = Worker() if variant == "unchanged" else Worker(version=variant, on_failure="pause")
+worker = Worker()
 
 
-@worker.session(capability, strict=True)
+@worker.session(capability)
 async def chat(job, message: str) -> str:
     return (await run_agent(job, support, message, history="history")).output
 

@@ -22,12 +22,6 @@ def _excerpt(page: Path, pattern: str) -> str:
     return found[1]
 
 
-def python_order() -> str:
-    """Returns the worker of the workflows guide, up to its last line, which runs it."""
-    page = ROOT / "docs/guides/workflows.md"
-    return _excerpt(page, r"^## An order$.*?^```python[^\n]*\n(.*?)^worker\.run\(\)")
-
-
 def _typescript_source() -> str:
     handler = _excerpt(_TYPESCRIPT_PAGE, r'^(worker\.task\("order".*?^\}[^\n]*\);)')
     return _TYPESCRIPT_TEMPLATE.read_text().replace("// HANDLER", handler)
@@ -41,7 +35,6 @@ def typescript_order(options: Options) -> Path:
     def build(folder: Path) -> None:
         shutil.copytree(client / "src", folder / "src")
         (folder / "src/order.ts").write_text(_typescript_source())
-        # The program is inside the package, where "quorate" names the package itself.
         shutil.copy(manifest, folder)
 
         version = json.loads(manifest.read_text())["devDependencies"]["typescript"]
@@ -53,8 +46,14 @@ def typescript_order(options: Options) -> Path:
         flags += ["--rootDir", "src", "--outDir", "dist"]
         subprocess.run([tsc, *flags, "src/index.ts", "src/order.ts"], cwd=folder, check=True)
 
+        package = folder / "node_modules/quorate"
+        package.mkdir(parents=True)
+        (folder / "dist/order.js").rename(folder / "order.mjs")
+        for name in ("dist", manifest.name):
+            (folder / name).rename(package / name)
+
     sources = [_TYPESCRIPT_PAGE, _TYPESCRIPT_TEMPLATE, manifest, client / "src"]
-    return _cached(options, "typescript", sources, build) / "dist/order.js"
+    return _cached(options, "typescript", sources, build) / "order.mjs"
 
 
 def source_order(options: Options, folder: Path) -> Path:

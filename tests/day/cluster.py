@@ -16,8 +16,6 @@ from .verdict import Verdict, Violation
 from .waiting import Waits
 
 SERVERS = 3
-# As in the systemd unit. It exceeds the hang limit, so a drain that never ends is a failure.
-DRAIN_TIMEOUT = "5m"
 # These findings describe the machine that runs the test, and say nothing about the work.
 _MACHINE_CHECKS = ("disk-low", "disk-slow")
 
@@ -103,7 +101,6 @@ class Cluster:
         command += ["--dir", str(server.folder), "--name", server.folder.name]
         command += ["--api-listen", server.api_address, "--listen", server.peer_address]
         env = self._env | {
-            "QUORATE_NODE_DRAIN_TIMEOUT_S": DRAIN_TIMEOUT,
             # Every chat moves to disk between its turns, as a month's chats would.
             "QUORATE_CLUSTER_SESSIONS_MIB": "4KiB",
             # The default takes over an hour to fill, during which the memory grows by design.

@@ -2,8 +2,8 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
-from .cluster import DRAIN_TIMEOUT
 from .mocks import ModelServer, Trouble
 from .processes import Command, Process
 from .site import Site
@@ -11,12 +11,16 @@ from .site import Site
 
 @dataclass(frozen=True)
 class Release:
+    # The program reports it. The worker's own version is the default, which follows from the code.
     version: str
     env: Mapping[str, str]
 
 
 class Fleet:
-    """The replicas of one worker program, which serves the namespace of the same name."""
+    """The replicas of one worker program, which serves the namespace of the same name.
+
+    The second word of `command` is the program's file.
+    """
 
     def __init__(
         self, site: Site, name: str, command: Command, env: Mapping[str, str] | None = None
@@ -36,7 +40,7 @@ class Fleet:
         site = self._site
         env = {**site.env(self.name), **self._env, **self.release.env}
         env["VERSION"] = self.release.version
-        replica = await site.processes.start(self.name, self._command, env)
+        replica = await site.processes.start(self.name, self._released_command(), env)
         self._replicas.append(replica)
 
         async def is_registered() -> bool:
@@ -46,6 +50,20 @@ class Fleet:
             return any(f"-{replica.child.pid}-" in it["spec"]["name"] for it in listing["agents"])
 
         await site.waits.until(f"the registration of {replica.name}", is_registered)
+
+    def _released_command(self) -> Command:
+        """Runs a copy of the program that ends with the name of the release."""
+        interpreter, file, *arguments = self._command
+        program = Path(file)
+        folder = self._site.home / "releases" / self.name / self.release.version
+        copy = folder / program.name
+
+        if not copy.exists():
+            folder.mkdir(parents=True)
+            copy.write_text(f'{program.read_text()}"{self.release.version}"\n')
+            if (packages := program.with_name("node_modules")).exists():
+                (folder / packages.name).symlink_to(packages)
+        return [interpreter, copy, *arguments]
 
     async def scale_down(self) -> None:
         await self._site.processes.terminate(self._replicas.pop(0))
@@ -80,7 +98,7 @@ class Proxy:
     async def _attach(self) -> None:
         site = self._site
         command = [str(site.options.binary), "agent", "proxy", self.upstream, "--capability", "llm"]
-        command += ["--name", self.name, "--drain-timeout", DRAIN_TIMEOUT]
+        command += ["--name", self.name]
         command += ["--label", f"model={','.join(self.server.models)}", "--retry-on", "429"]
 
         self._process: Process = await site.processes.start(self.name, command, site.env("default"))

@@ -78,11 +78,13 @@ def _round(site: Site, applications: Applications, random: Random, balancer: str
     restarted = random.choice(site.cluster.servers)
     replaced = random.choice(site.cluster.servers)
     replicas = random.choice([1, 3, 4])
+    ask_each_model = applications.streams.ask_each_model
 
     events: list[Event] = [
         (f"restart {restarted.name}", partial(servers.restart, site, restarted)),
         (f"replace {replaced.name}", partial(servers.replace, site, replaced)),
         (f"swap the policy for {balancer}", partial(policies.swap, site, balancer)),
+        ("a policy throws", partial(policies.throw, site, MODEL, ask_each_model)),
         (f"apply replicas = {replicas}", partial(applications.hosted_orders.apply, replicas)),
         ("back up", partial(storage.back_up, site, applications)),
         ("compact", partial(storage.compact, site, applications)),

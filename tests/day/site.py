@@ -22,7 +22,7 @@ from .processes import Processes
 from .verdict import Verdict, Violation, describe, expect_equal
 from .waiting import Hang, Waits
 
-# Without `on_failure="pause"`, a task is a dead letter after this many attempts.
+# A task that has begun no step, child or wait is a dead letter after this many attempts.
 _DEFAULT_ATTEMPTS = 3
 
 

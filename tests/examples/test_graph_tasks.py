@@ -258,7 +258,7 @@ class GraphTasks(unittest.TestCase):
         self.serve(handle)
         task = self.client.submit("graph")
         self.assertTrue(charging.wait(TIMEOUT))
-        self.client.cancel(task, grace=TIMEOUT)
+        self.client.cancel(task)
         cancelled.set()
 
         self.await_suspension(task, "replay")

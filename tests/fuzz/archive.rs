@@ -19,7 +19,7 @@ use quorate_ledger::{
 use quorate_storage::{BackupItem, BackupReader};
 use quorate_types::{
     AgentId, Digest, Faults, GroupId, Incarnation, Index, LoadSample, Payload, PolicyEpoch,
-    ShardLayout, Submission, TaskDefinition, TaskId, Time, Token,
+    ShardLayout, Submission, TaskId, TaskSpec, Time, Token,
 };
 
 const PACK: u8 = 0;
@@ -55,8 +55,8 @@ fn ledger_with_agent() -> Ledger {
 }
 
 /// Submits a task and leases it. `number` counts the ledger's earlier tasks.
-fn begin(ledger: &mut Ledger, number: u64, spec: TaskDefinition) -> (TaskId, Token) {
-    apply(ledger, ShardCommand::Submit(vec![Submission::new(spec, (1, 1, number))]));
+fn begin(ledger: &mut Ledger, number: u64, spec: TaskSpec) -> (TaskId, Token) {
+    apply(ledger, ShardCommand::submit(vec![Submission::new(spec, (1, 1, number))]));
 
     let task = TaskId::new(0, number);
     let assignment = Assignment {
@@ -72,6 +72,8 @@ fn begin(ledger: &mut Ledger, number: u64, spec: TaskDefinition) -> (TaskId, Tok
         attester: None,
         version: None,
         pauses: false,
+        pauses_once_begun: false,
+        checks_replay: false,
     };
     apply(ledger, ShardCommand::Assign(vec![assignment]));
     (task, Token(number + 1))
@@ -87,10 +89,10 @@ fn views_of(ledger: Ledger) -> Views {
 static ARCHIVED: LazyLock<(Views, Bytes)> = LazyLock::new(|| {
     let mut ledger = ledger_with_agent();
     for number in 0..TASKS {
-        let spec = TaskDefinition {
+        let spec = TaskSpec {
             idempotency_key: (number > 0).then(|| number.to_string()),
             labels: [("a".to_owned(), "b".to_owned())].into(),
-            ..TaskDefinition::default()
+            ..TaskSpec::default()
         };
         let (task, token) = begin(&mut ledger, number, spec);
         let result = Payload::Inline("result".into());

@@ -1,16 +1,18 @@
 //! The part of the target `archive` that fuzzes packs of sessions. A read from a pack fails, or
 //! returns what the same read returned while the data was in memory.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use quorate_ledger::{ColdRead, Ledger, SessionRead, ShardCommand, Views, pack_mentions};
+use quorate_ledger::{
+    ColdRead, EventPage, Ledger, LoadedEvents, SessionRead, ShardCommand, Views, pack_mentions,
+};
 use quorate_types::service::{Consistency, EventQuery, StateQuery, StreamId};
 use quorate_types::session::{Effects, SessionId};
 use quorate_types::task_event::NewEvent;
 use quorate_types::worker::AttemptEnd;
 use quorate_types::workflow::{EntryContent, JournalWrite, NewEntry, Wait};
-use quorate_types::{Digest, GroupId, Payload, TaskDefinition, TaskId, cbor};
+use quorate_types::{Digest, GroupId, Payload, TaskId, TaskSpec, cbor};
 
 use crate::{apply, begin, corpus, ledger_with_agent, views_of};
 
@@ -29,27 +31,30 @@ pub struct Fixture {
 pub static FIXTURE: LazyLock<Fixture> = LazyLock::new(|| {
     let mut ledger = ledger_with_agent();
     let mut reads = Vec::new();
+    let mut sessions = Vec::new();
     for (number, name) in (0..).zip(SESSIONS) {
         let session = complete_turn(&mut ledger, number, name);
         reads.push(SessionRead::State(session.clone(), StateQuery::After(String::new())));
-        reads.push(SessionRead::Events(EventQuery {
-            stream: StreamId::Session(session),
-            turn: None,
-            after: 0,
-            waits: false,
-            consistency: Consistency::Stale,
-        }));
+        sessions.push(session);
     }
     let workflow = suspend_workflow(&mut ledger, SESSIONS.len() as u64);
     reads.push(SessionRead::Journal(workflow, 0));
-    let reads: Vec<_> = reads.into_iter().map(|it| (it.clone(), answer(&ledger, &it))).collect();
+    let warm = ledger.clone();
 
     apply(&mut ledger, ShardCommand::UseDisk);
     let mut packs = Vec::new();
-    for draft in ledger.draft_session_packs(0).packs {
+    for draft in ledger.draft_session_packs(0, None).packs {
         packs.push(draft.content);
         apply(&mut ledger, ShardCommand::AdoptSessionPack(draft.pack));
     }
+
+    for session in &sessions {
+        let EventPage::OnDisk(part) = first_page(&ledger, session, &[]) else {
+            unreachable!("the events of {session} have moved");
+        };
+        reads.push(SessionRead::Events(part));
+    }
+    let reads: Vec<_> = reads.into_iter().map(|it| (it.clone(), answer(&warm, &it, &[]))).collect();
 
     let views = views_of(ledger.clone());
     for (read, _answer) in &reads {
@@ -66,8 +71,7 @@ fn value(name: &str) -> Bytes {
 }
 
 fn complete_turn(ledger: &mut Ledger, number: u64, name: &str) -> SessionId {
-    let spec =
-        TaskDefinition { capabilities: vec!["chat".to_owned()], ..TaskDefinition::default() };
+    let spec = TaskSpec { capabilities: vec!["chat".to_owned()], ..TaskSpec::default() };
     let spec = spec.in_session(name);
     let session = SessionId::of(&spec).expect("a turn");
     let (task, token) = begin(ledger, number, spec);
@@ -84,7 +88,7 @@ fn complete_turn(ledger: &mut Ledger, number: u64, name: &str) -> SessionId {
 }
 
 fn suspend_workflow(ledger: &mut Ledger, number: u64) -> TaskId {
-    let (task, token) = begin(ledger, number, TaskDefinition::default());
+    let (task, token) = begin(ledger, number, TaskSpec::default());
 
     // A value below 512 bytes stays in memory.
     let result = Ok(Payload::Inline(value("step").repeat(8).into()));
@@ -99,19 +103,31 @@ fn suspend_workflow(ledger: &mut Ledger, number: u64) -> TaskId {
         suspend: Some(Wait { on: vec!["go".to_owned()], need: None }),
         events: Vec::new(),
     };
-    apply(ledger, ShardCommand::WriteWithAncestors(write));
+    apply(ledger, ShardCommand::WriteJournal(write));
     task
 }
 
+fn first_page(ledger: &Ledger, session: &SessionId, loaded: &[Arc<LoadedEvents>]) -> EventPage {
+    let query = EventQuery {
+        stream: StreamId::Session(session.clone()),
+        turn: None,
+        after: 0,
+        waits: false,
+        consistency: Consistency::Stale,
+    };
+    ledger.event_page(&query, 1 << 20, |_task| None, loaded).expect("a stream")
+}
+
 /// The answer in CBOR, so that all kinds of reads have one type.
-fn answer(ledger: &Ledger, read: &SessionRead) -> Vec<u8> {
+fn answer(ledger: &Ledger, read: &SessionRead, loaded: &[Arc<LoadedEvents>]) -> Vec<u8> {
     match read {
         SessionRead::State(id, query) => {
             cbor::encode(&ledger.session_state(id, query).expect("state in memory"))
         }
-        SessionRead::Events(query) => {
-            cbor::encode(&ledger.events(query, 1 << 20, |_task| None).expect("events in memory"))
-        }
+        SessionRead::Events(part) => match first_page(ledger, &part.source().0, loaded) {
+            EventPage::Ready(events) => cbor::encode(&events),
+            EventPage::OnDisk(part) => unreachable!("{part:?} has not been loaded"),
+        },
         SessionRead::Journal(task, after) => {
             cbor::encode(&ledger.journal(*task, *after).expect("a journal"))
         }
@@ -169,9 +185,10 @@ pub fn load(content: &[u8]) {
         }
 
         assert_eq!(cold.wanted(), None);
+        let events = cold.clone().into_events();
         let views = cold.into_views();
         let ledger = views.group(GroupId::SYSTEM).expect("the only group");
-        assert_eq!(&answer(ledger, read), expected, "{read:?}");
+        assert_eq!(&answer(ledger, read, events.as_slice()), expected, "{read:?}");
 
         let rewritten = FIXTURE.ledger.rewrite_session_pack(wanted, content);
         if let Some(draft) = rewritten.expect("a pack that loads is well formed") {

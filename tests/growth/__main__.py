@@ -14,6 +14,7 @@ from pathlib import Path
 
 from quorate import AsyncClient
 
+from . import histories, transcript
 from .chats import EVENT_BYTES, EVENTS, ITEM_BYTES, events, items
 from .servers import Cluster
 
@@ -143,8 +144,13 @@ def main() -> None:
     parser.add_argument("--binary", type=Path, required=True)
     parser.add_argument("--chats", type=int, default=40_000)
     parser.add_argument("--kilobytes", type=int, default=40, help="of history in each chat")
+    parser.add_argument("--history-mb", type=float, help="run 400 chats of this size instead")
+    parser.add_argument("--histories", type=int, default=400, help="chats with --history-mb")
     parser.add_argument("--checked", type=int, default=1_000, help="chats after each operation")
     parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument(
+        "--transcript-mb", type=int, help="run one chat with so many events instead"
+    )
     options = parser.parse_args()
     # Ends the servers too.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -152,7 +158,12 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="quorate-growth-") as home:
         cluster = Cluster(options.binary, Path(home))
         try:
-            asyncio.run(run(options, cluster))
+            if options.transcript_mb:
+                asyncio.run(transcript.run(options.transcript_mb, cluster))
+            elif options.history_mb:
+                asyncio.run(histories.run(options.histories, options.history_mb, cluster))
+            else:
+                asyncio.run(run(options, cluster))
         except BaseException:
             for log in Path(home).glob("*.log"):
                 print(f"== {log.name}", *log.read_text().splitlines()[-20:], sep="\n")

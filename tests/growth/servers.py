@@ -79,6 +79,14 @@ class Cluster:
         self.run("cluster", "member", "remove", str(lost.id))
         self._await_voters()
 
+    def restart(self) -> None:
+        """Kills each server in turn, and starts it again."""
+        for server in list(self.servers):
+            self.servers.remove(server)
+            server.kill()
+            self._start(server.folder)
+            self._await_voters()
+
     def restore(self) -> None:
         backup = str(self._home / "backup")
         self.run("cluster", "backup", backup)

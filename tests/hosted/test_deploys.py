@@ -21,6 +21,17 @@ class Deploys(HostedTest):
     def reply(self):
         return self.client.call("work", "", timeout=TIMEOUT).text
 
+    def test_only_source_with_a_client_reaches_the_api(self):
+        url = f"`${{process.env.QUORATE_URL}}/v1/kv?namespace={self.space.name}`"
+        read = f"async () => (await fetch({url})).status"
+        self.space.deploy(worker(read))
+        self.assertEqual(self.reply(), "403")
+
+        self.space.deploy(
+            worker(read, 'import { Client } from "quorate"; globalThis.kept = Client;')
+        )
+        self.assertEqual(self.reply(), "200")
+
     def test_bad_source_leaves_the_deployment_unchanged(self):
         self.space.deploy(worker('() => "good"'))
         before = self.space.deployment()
@@ -81,15 +92,21 @@ class Deploys(HostedTest):
     def test_a_paused_run_moves_to_the_repaired_code(self):
         handler = """async (job) => {
             const first = await job.step("first", () => "VERSION");
-            return [first, await job.step("second", () => SECOND)];
+            try {
+                await job.step("second", () => JSON.parse("{"));
+            } catch (error) {
+                await job.step("report", () => null);
+                RECOVERY;
+            }
+            return [first, "VERSION"];
         }"""
-        source = worker(handler, options='onFailure: "pause"')
-        # A result that JSON cannot hold pauses the run at once.
-        self.space.deploy(source.replace("VERSION", "broken").replace("SECOND", "1n"))
+        source = worker(handler)
+        # A recorded failure that leaves the handler pauses the run at once.
+        self.space.deploy(source.replace("VERSION", "broken").replace("RECOVERY", "throw error"))
         id = self.client.submit("work", "")
         until("the pause", lambda: "paused" in self.space.task(id).get("run", {}))
 
-        self.space.deploy(source.replace("VERSION", "repaired").replace("SECOND", '"repaired"'))
+        self.space.deploy(source.replace("VERSION", "repaired").replace("RECOVERY", ""))
         self.assertEqual(self.client.result(id, timeout=TIMEOUT).json(), ["broken", "repaired"])
 
     def test_an_endless_loop_harms_only_its_own_attempt(self):
@@ -108,7 +125,7 @@ class Deploys(HostedTest):
         timed = self.client.submit("work", "loop", attempts=1, run_timeout=2)
         self.assertEqual(self.client.wait(timed, timeout=TIMEOUT).state, "dead-letter")
         self.assertEqual(self.space.result("work").text, "answered")
-        self.client.cancel(looping)
+        self.client.cancel(looping, grace=0)
 
     def test_only_imported_files_are_in_the_component(self):
         self.space.write(".env", "API_KEY=not-for-the-cluster\n")
@@ -123,6 +140,26 @@ class Deploys(HostedTest):
         (file,) = site().project.rglob("worker.wasm")
         self.assertTrue(b"for-the-cluster-only" in file.read_bytes())
         self.assertFalse(b"not-for-the-cluster" in file.read_bytes())
+
+    def test_ignored_files_are_refused_until_they_are_listed(self):
+        self.space.write(".gitignore", "service-account.json\ngenerated/\n")
+        self.space.write("service-account.json", '{"key": "private"}')
+        self.space.write("generated/greeting.ts", 'export default "hello";\n')
+        greeting = 'import greeting from "./generated/greeting.js";'
+        key = 'import account from "./service-account.json";'
+        file = self.space.write("worker.ts", worker("() => greeting + account.key", greeting + key))
+
+        refused = self.space.attempt("agent", "deploy", file)
+        self.assertEqual(refused.returncode, 7, refused.stderr)
+        named = "imports generated/greeting.ts, service-account.json, which git ignores"
+        self.assertIn(named, refused.stderr)
+
+        self.space.write(".quorateinclude", "generated/\n")
+        refused = self.space.attempt("agent", "deploy", file)
+        self.assertIn("imports service-account.json, which git ignores", refused.stderr)
+
+        self.space.deploy(worker("() => greeting", greeting))
+        self.assertEqual(self.reply(), "hello")
 
     def test_watch_deploys_at_each_save(self):
         self.space.write("greeting.ts", 'export default "first";\n')

@@ -146,7 +146,7 @@ class Models(ClusterTest):
 
     async def apply_example(self, name: str) -> None:
         shutil.copy(self.components[name], self.home / f"{name}.wasm")
-        await self.apply(f"{name}.wasm", "--on-error", "reject")
+        await self.apply(f"{name}.wasm")
 
     async def wait_for_requests(self, reaching: Sequence[ModelServer] = ()) -> None:
         """Waits until further requests have ended, and each of these servers has got a new one."""

@@ -14,6 +14,8 @@ from rust import uncompiled_blocks
 
 # A page waits for about half of its time.
 PAGES_AT_ONCE = 3
+# The pages whose blocks run with --sample.
+SAMPLE = ("guides/agents", "guides/sessions", "guides/workflows")
 
 
 def check(page: Page, node_modules: Path, runs_blocks: bool) -> bool:
@@ -41,12 +43,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="tests/manual/check")
     parser.add_argument("--node-modules", type=Path, required=True, help=argparse.SUPPRESS)
     parser.add_argument("--soak", action="store_true", help="also run pages with large downloads")
+    parser.add_argument("--sample", action="store_true", help="run the blocks of only a few pages")
     parser.add_argument("pages", nargs="*", default=all_names())
     options = parser.parse_args()
 
     def check_named(name: str) -> bool:
         page = Page.read(name)
-        return check(page, options.node_modules, options.soak or "soak" not in page.marks)
+        is_selected = name in SAMPLE or not options.sample
+        is_affordable = options.soak or "soak" not in page.marks
+        return check(page, options.node_modules, is_selected and is_affordable)
 
     with ThreadPoolExecutor(PAGES_AT_ONCE) as pool:
         failed = list(pool.map(check_named, options.pages)).count(False)

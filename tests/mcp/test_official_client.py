@@ -63,7 +63,8 @@ class OfficialClient(unittest.IsolatedAsyncioTestCase):
                 server = streamable_http_client(f"{self.url}/mcp", http_client=http)
             else:
                 env = {**self.env, "QUORATE_URL": self.url, "QUORATE_TOKEN": token}
-                server = StdioServerParameters(command=QUORATE, args=["mcp"], env=env)
+                args = ["mcp", "--role", "operator", "--all-namespaces"]
+                server = StdioServerParameters(command=QUORATE, args=args, env=env)
             async with Client(server, mode=mode, read_timeout_seconds=120) as client:
                 yield client
 

@@ -13,31 +13,16 @@ import tempfile
 import time
 import unittest
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from unittest import mock
+
+import nginx
 
 from quorate import Client
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 NODES = [url.removeprefix("https://") for url in os.environ["QUORATE_URL"].split(",")]
 TIMEOUT = 120
-
-MAIN_CONFIG = """
-daemon off;
-master_process off;
-pid nginx.pid;
-events {}
-http {
-    access_log access.log;
-    client_body_temp_path body;
-    proxy_temp_path proxy;
-    fastcgi_temp_path fastcgi;
-    uwsgi_temp_path uwsgi;
-    scgi_temp_path scgi;
-    include quorate.conf;
-}
-"""
 
 # Stands in for the `echo` agents of `quorate dev`, and streams a reply that breaks off.
 WORKER = """
@@ -69,12 +54,6 @@ def until(what: str, probe: Callable[[], object]) -> None:
         time.sleep(0.5)
 
 
-def is_listening(port: int) -> bool:
-    with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
-        return True
-    return False
-
-
 def stop(process: subprocess.Popen[str]) -> None:
     process.terminate()
     process.communicate(timeout=TIMEOUT)
@@ -100,10 +79,7 @@ class Proxied(unittest.TestCase):
         settings = {"QUORATE_URL": f"{cls.scheme}://127.0.0.1:{port}", "no_proxy": "127.0.0.1"}
         settings["QUORATE_NAMESPACE"] = cls.__name__.lower()
         cls.enterClassContext(mock.patch.dict(os.environ, settings))
-        (cls.folder / "nginx.conf").write_text(MAIN_CONFIG)
-        (cls.folder / "quorate.conf").write_text(cls.config(port))
-        cls.addClassCleanup(stop, cls.spawn('"$NGINX_BINARY" -p "$PWD" -c nginx.conf -e error.log'))
-        until("nginx", lambda: is_listening(port))
+        cls.enterClassContext(nginx.running(cls.folder, cls.config(port), port))
         (cls.folder / "echo.py").write_text(WORKER)
         cls.addClassCleanup(stop, cls.spawn(f"{sys.executable} echo.py"))
         until("the worker", lambda: "echo" in cls.sh("quorate agent ls -n $QUORATE_NAMESPACE"))

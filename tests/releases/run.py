@@ -1,14 +1,18 @@
-"""Runs the client tests of each release, taken from git, against today's clients and server.
+"""Runs the latest release's tests and manual, taken from git, against today's clients and server.
 
 A test may fail only as exceptions.toml says. The steps, by default all of them:
 
-  python        the release's Python tests, and the programs of its manual
-  typescript    the same for TypeScript, and its programs that must compile
+  python        the release's Python tests
+  typescript    its TypeScript tests, and its programs that must compile
+  manual        the programs and commands of its manual
   conformance   its conformance suite, with its Python and TypeScript test workers
   rust          its Rust client: its conformance suite and worker, and tour.rs
-  suspended     random workflows that its three clients suspend, and today's must finish
+  suspended     workflows that its three clients suspend, and today's must finish: fixed ones
+                across a raise of the feature level, and random ones
+  deployments   workers that its binary deploys from source, whose runs today's must finish
 
-Variables: QUORATE (default target/debug/quorate), OUT (default target/releases), CARGO_TARGET_DIR.
+Variables: QUORATE (default target/debug/quorate), OUT (default target/releases), CARGO_TARGET_DIR,
+and QUORATE_RELEASED_BINARY, which only the steps `suspended` and `deployments` need.
 """
 
 import argparse
@@ -20,24 +24,16 @@ from pathlib import Path
 
 from steps import HERE, STEPS, Outcomes, Setup
 
-# The steps that each release has tests for. The first one had no Python or TypeScript client.
-RELEASES = {
-    "7185d64": [],
-    "184f9774": ["python", "typescript"],
-    "17d08f67": ["python", "typescript", "conformance", "rust", "suspended"],
-    "b12c7535": ["python", "typescript", "conformance", "rust", "suspended"],
-}
-
 
 @dataclass(frozen=True)
 class ExpectedFailure:
     """An entry of exceptions.toml, which describes the fields."""
 
-    release: str
     step: str
     test: str
     fails_with: str
-    corrects: str
+    reason: str
+    may_pass: bool = False
 
 
 def compare(outcomes: Outcomes, listed: list[ExpectedFailure], is_complete: bool) -> list[str]:
@@ -48,7 +44,7 @@ def compare(outcomes: Outcomes, listed: list[ExpectedFailure], is_complete: bool
         entry = expected.pop(test, None)
         if entry is None and failure is not None:
             errors.append(f"{test} fails:\n{failure}")
-        elif entry and failure is None:
+        elif entry and failure is None and not entry.may_pass:
             errors.append(f"{test} passes again; remove it from exceptions.toml")
         elif entry and failure and entry.fails_with not in failure:
             errors.append(f"{test} fails, but not with {entry.fails_with!r}:\n{failure}")
@@ -62,10 +58,10 @@ def read_exceptions() -> list[ExpectedFailure]:
     entries = tomllib.loads((HERE / "exceptions.toml").read_text()).get("exception", [])
     listed = [ExpectedFailure(**entry) for entry in entries]
     for entry in listed:
-        if entry.step not in RELEASES.get(entry.release, []):
-            sys.exit(f"exceptions.toml: release {entry.release} has no step {entry.step}")
-        if not (entry.fails_with and entry.corrects):
-            sys.exit(f"exceptions.toml: {entry.test} needs `fails_with` and `corrects`")
+        if entry.step not in STEPS:
+            sys.exit(f"exceptions.toml: unknown step {entry.step}")
+        if not (entry.fails_with and entry.reason):
+            sys.exit(f"exceptions.toml: {entry.test} needs `fails_with` and `reason`")
     return listed
 
 
@@ -76,12 +72,16 @@ def parse_arguments() -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("steps", nargs="*", metavar="STEP")
-    parser.add_argument("--release", choices=RELEASES, help="run only this release's tests")
     parser.add_argument("-k", default="", dest="pattern", help="run only tests with this text")
 
     arguments = parser.parse_args()
     if unknown := set(arguments.steps) - STEPS.keys():
         parser.error(f"unknown step {min(unknown)}; expected one of: {', '.join(STEPS)}")
+
+    arguments.steps = arguments.steps or list(STEPS)
+    for step in {"suspended", "deployments"}.intersection(arguments.steps):
+        if not os.environ.get("QUORATE_RELEASED_BINARY"):
+            parser.error(f"set QUORATE_RELEASED_BINARY for the step `{step}`, or use .ci/soak")
     return arguments
 
 
@@ -95,26 +95,20 @@ def main() -> int:
         target=target,
         pattern=arguments.pattern,
     )
-    plan = [
-        (release, step)
-        for release, steps in RELEASES.items()
-        for step in steps
-        if arguments.release in (None, release) and step in (arguments.steps or STEPS)
-    ]
 
     totals: list[str] = []
     errors: list[str] = []
     tests = 0
-    for release, step in plan:
-        print(f"== {release} {step}", flush=True)
-        outcomes = STEPS[step](setup, release)
-        listed = [one for one in exceptions if (one.release, one.step) == (release, step)]
+    for step in arguments.steps:
+        print(f"== {step}", flush=True)
+        outcomes = STEPS[step](setup)
+        listed = [one for one in exceptions if one.step == step]
         found = compare(outcomes, listed, is_complete=not setup.pattern)
 
         passed = list(outcomes.values()).count(None)
         tests += len(outcomes)
-        totals.append(f"{release} {step}: {passed} of {len(outcomes)} passed; {len(found)} errors")
-        errors += [f"ERROR: {release} {step}: {error}" for error in found]
+        totals.append(f"{step}: {passed} of {len(outcomes)} passed; {len(found)} errors")
+        errors += [f"ERROR: {step}: {error}" for error in found]
 
     if not tests:
         errors.append("ERROR: no test is selected")

@@ -1,4 +1,4 @@
-"""Prepares and runs each kind of a release's tests, and collects the outcome of every test."""
+"""Prepares and runs each kind of the release's tests, and collects the outcome of every test."""
 
 import json
 import os
@@ -9,6 +9,7 @@ import subprocess
 import sys
 import tomllib
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -17,19 +18,20 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 CLIENTS = ROOT / "host/clients"
 REPLAY_WORKERS = CLIENTS / "replay/workers"
-# The first release with a Rust interpreter of random programs. Earlier clients can compile it too.
-FIRST_INTERPRETER = "b12c7535"
+# The commit of the latest release, which .ci/soak also names.
+RELEASE = "1e15a155"
 
 # For each test, the text of its failure, or `None` if it passed.
 Outcomes = dict[str, str | None]
 Command = list[str | Path]
 
+# A test that is listed as an exception often waits for its whole timeout. In turn, the Python tests
+# would outlast their cluster's time limit, so they run in this many clusters at once.
+PYTHON_CLUSTERS = 6
+
 PIP_INSTALL = ["install", "--quiet", "--disable-pip-version-check"]
 NPM_INSTALL = ["npm", "install", "--silent", "--no-audit", "--no-fund"]
 TSC_OPTIONS = ["--strict", "--module", "nodenext", "--target", "es2022"]
-
-# This release's journals do not record the order of results, so fewer replay checks apply to them.
-RELEASE_WITHOUT_ORDER = "17d08f67"
 
 
 @dataclass(frozen=True)
@@ -81,10 +83,10 @@ def empty_folder(path: Path) -> Path:
 
 
 @cache
-def checkout(setup: Setup, release: str) -> Path:
+def checkout(setup: Setup) -> Path:
     """The release's whole tree, because its tests read its README, its manual and its records."""
-    tree = empty_folder(setup.out / release / "source")
-    archive = subprocess.check_output(["git", "archive", release], cwd=ROOT)
+    tree = empty_folder(setup.out / "source")
+    archive = subprocess.check_output(["git", "archive", RELEASE], cwd=ROOT)
     subprocess.run(["tar", "-x", "-C", tree], input=archive, check=True)
     return tree
 
@@ -111,19 +113,19 @@ def tarball(setup: Setup) -> Path:
 
 
 @cache
-def node_environment(setup: Setup, release: str) -> Path:
+def node_environment(setup: Setup) -> Path:
     """A folder with the release's tests and today's package in `plain`, and again in `otel`.
 
     Only `otel` has OpenTelemetry and the compiler, in the version of the release.
     """
-    folder = empty_folder(setup.out / release / "typescript")
-    released = checkout(setup, release) / "host/clients/typescript"
+    folder = empty_folder(setup.out / "node")
+    released = checkout(setup) / "host/clients/typescript"
     versions = json.loads((released / "package.json").read_text())["devDependencies"]
     tools = [f"{name}@{version}" for name, version in versions.items()]
 
     for name, packages in (
-        ("plain", []),
-        ("otel", [*tools, "@opentelemetry/sdk-trace-node@1.30.1"]),
+        ("plain", ["esbuild@0.28.2", "zod@3.25.76"]),
+        ("otel", [*tools, "@opentelemetry/api@1.9.1", "@opentelemetry/sdk-trace-node@1.30.1"]),
     ):
         shutil.copytree(released / "test", folder / name)
         (folder / name / "package.json").write_text('{"type": "module"}')
@@ -131,50 +133,33 @@ def node_environment(setup: Setup, release: str) -> Path:
     return folder
 
 
-def manual(setup: Setup, release: str, arguments: Command, cwd: Path) -> Outcomes:
-    script = checkout(setup, release) / "host/clients/manual.py"
-    if not script.exists():
-        return {}
-    return as_one_test(setup, "manual", setup.in_cluster(sys.executable, script, *arguments), cwd)
-
-
-def follow_moved_modules(tests: Path) -> None:
-    """A release's tests spy on a few private names. Those that have only moved need no exception."""
-    moved = {
-        "quorate._workflow.writes": "quorate._journal_writes",
-        "quorate._workflow.link import Link": "quorate._http_link import HttpLink as Link",
-    }
-    for file in tests.glob("test_*.py"):
-        source = file.read_text()
-        for old, new in moved.items():
-            source = source.replace(old, new)
-        file.write_text(source)
-
-
-def python(setup: Setup, release: str) -> Outcomes:
+def python(setup: Setup) -> Outcomes:
     folder = python_environment(setup)
     interpreter = folder / "venv/bin/python"
-    tests = checkout(setup, release) / "host/clients/python/tests"
-    follow_moved_modules(tests)
-    report = folder / f"{release}.json"
+    tests = checkout(setup) / "host/clients/python/tests"
+    parts = 1 if setup.pattern else PYTHON_CLUSTERS
 
-    command = setup.in_cluster(interpreter, HERE / "unittests.py", tests, setup.pattern, report)
-    prepare(*command, cwd=folder)
-    outcomes: Outcomes = json.loads(report.read_text())
-    return outcomes | manual(setup, release, ["python", interpreter, "-c"], folder)
+    def run_part(part: int) -> Outcomes:
+        report = folder / f"report-{part}.json"
+        arguments: Command = [tests, setup.pattern, str(part), str(parts), report]
+        prepare(*setup.in_cluster(interpreter, HERE / "unittests.py", *arguments), cwd=folder)
+        outcomes: Outcomes = json.loads(report.read_text())
+        return outcomes
+
+    with ThreadPoolExecutor(parts) as pool:
+        reports = list(pool.map(run_part, range(parts)))
+    return {test: failure for report in reports for test, failure in report.items()}
 
 
-def typescript(setup: Setup, release: str) -> Outcomes:
-    folder = node_environment(setup, release)
+def typescript(setup: Setup) -> Outcomes:
+    folder = node_environment(setup)
     programs = sorted((folder / "plain").glob("*.ts"))
     tsc: Command = [folder / "otel/node_modules/.bin/tsc", "--noEmit", *TSC_OPTIONS, *programs]
     outcomes = as_one_test(setup, "declarations", tsc, folder)
 
     for file in sorted((folder / "plain").glob("*.test.js")):
         outcomes |= node_tests(setup, file)
-
-    evaluate: Command = ["ts", "node", "--input-type", "module", "--eval"]
-    return outcomes | manual(setup, release, evaluate, folder / "plain")
+    return outcomes
 
 
 def node_tests(setup: Setup, file: Path) -> Outcomes:
@@ -199,17 +184,35 @@ def node_tests(setup: Setup, file: Path) -> Outcomes:
     return outcomes
 
 
-def count_batches_as_renewals(proxy: Path) -> None:
-    """A release's cases let time pass by counting renewals, which today's clients send in batches."""
-    single = r"POST /v1/tasks/\w+/renew"
-    source = proxy.read_text()
-    assert single in source, f"{proxy} has no pattern for renewals"
-    proxy.write_text(source.replace(f'"{single}"', f'"{single}|POST /v1/tasks:report"'))
+def manual(setup: Setup) -> Outcomes:
+    """The release's own runner reads its pages, and finds today's clients and binary on the PATH."""
+    tree = checkout(setup)
+    docs = tree / "docs"
+    pages = sorted(str(page.relative_to(docs).with_suffix("")) for page in docs.rglob("*.md"))
+    pages = [page for page in pages if setup.pattern in page]
+    if not pages:
+        return {}
+
+    python_tools = python_environment(setup) / "venv/bin"
+    node_modules = node_environment(setup) / "plain/node_modules"
+    folders = [python_tools, node_modules / ".bin", setup.quorate.parent, os.environ["PATH"]]
+    command: Command = [sys.executable, tree / "tests/manual/run.py", "--soak", *pages]
+    command += ["--node-modules", node_modules]
+    status, output = run(command, tree, PATH=os.pathsep.join(map(str, folders)))
+
+    outcomes: Outcomes = {}
+    # A page's problems follow its line, up to the next verdict.
+    for block in re.split(r"(?m)^(?=(?:ok    |FAILED) \S+ .*\d+ s$)", output):
+        if found := re.match(r"(ok|FAILED) +(\S+)", block):
+            outcomes[found[2]] = None if found[1] == "ok" else block
+
+    if not re.search(r"(?m)^\d+ of \d+ pages failed$", output):
+        outcomes["manual"] = f"exit status {status}\n{output[-4000:]}"
+    return outcomes
 
 
-def conformance_cases(setup: Setup, release: str, workers: dict[str, Command]) -> Outcomes:
-    clients = checkout(setup, release) / "host/clients"
-    count_batches_as_renewals(clients / "conformance/proxy.py")
+def conformance_cases(setup: Setup, workers: dict[str, Command]) -> Outcomes:
+    clients = checkout(setup) / "host/clients"
 
     command: Command = [sys.executable, "-m", "conformance", setup.quorate, "-k", setup.pattern]
     for language, worker in workers.items():
@@ -229,9 +232,9 @@ def conformance_cases(setup: Setup, release: str, workers: dict[str, Command]) -
     return outcomes
 
 
-def conformance(setup: Setup, release: str) -> Outcomes:
-    sources = checkout(setup, release) / "host/clients/conformance/workers"
-    folder = node_environment(setup, release)
+def conformance(setup: Setup) -> Outcomes:
+    sources = checkout(setup) / "host/clients/conformance/workers"
+    folder = node_environment(setup)
     shutil.copy(sources / "worker.ts", folder / "otel/conformance.ts")
     # The modules that the worker imports.
     for module in sources.glob("*.ts"):
@@ -244,40 +247,35 @@ def conformance(setup: Setup, release: str) -> Outcomes:
         "python": [python_environment(setup) / "venv/bin/python", sources / "worker.py"],
         "typescript": ["node", folder / "plain/conformance.js"],
     }
-    return conformance_cases(setup, release, workers)
+    return conformance_cases(setup, workers)
 
 
 @cache
-def build_rust(setup: Setup, release: str) -> dict[str, Path]:
+def build_rust(setup: Setup) -> dict[str, Path]:
     """Builds three programs with the release's client, and returns their paths by name.
 
     They share the target folder, and so the dependencies, with today's build. Cargo tells a
     workspace's crates apart by name, version and relative path, and examples only by name. So the
     release's crates get another version and its programs other names, or they would replace today's.
     """
-    tree = checkout(setup, release)
+    tree = checkout(setup)
     manifest = (tree / "Cargo.toml").read_text()
     version = tomllib.loads(manifest)["workspace"]["package"]["version"]
     # The client may pin `quorate-types` to the same version.
     pattern = rf'(version = "=?){re.escape(version)}"'
-    manifest, replaced = re.subn(pattern, rf'\g<1>0.0.0-r{release}"', manifest)
+    manifest, replaced = re.subn(pattern, rf'\g<1>0.0.0-r{RELEASE}"', manifest)
     assert replaced, "the release's crates must not keep today's version"
     (tree / "Cargo.toml").write_text(manifest)
 
     examples = tree / "host/client/examples"
-    interpreter = examples / "replay_worker.rs"
-    if not interpreter.exists():
-        archive = subprocess.check_output(
-            ["git", "archive", FIRST_INTERPRETER, interpreter.relative_to(tree)], cwd=ROOT
-        )
-        subprocess.run(["tar", "-x", "-C", tree], input=archive, check=True)
-    sources = [examples / "conformance_worker.rs", HERE / "tour.rs", interpreter]
+    interpreter = ROOT / "host/client/examples/replay_worker.rs"
+    sources = [examples / "conformance_worker.rs", interpreter, HERE / "tour.rs"]
 
     # The new version changes the lock file, which rules out `--locked`. Its other entries stay.
     command: Command = ["cargo", "build", "--target-dir", setup.target, "-p", "quorate-client"]
     programs = {}
     for source in sources:
-        name = f"released_{release}_{source.stem}"
+        name = f"released_{source.stem}"
         # The copy keeps its time of modification, so a second run compiles nothing.
         shutil.copy2(source, examples / f"{name}.rs")
         command += ["--example", name]
@@ -287,22 +285,22 @@ def build_rust(setup: Setup, release: str) -> dict[str, Path]:
     return programs
 
 
-def rust(setup: Setup, release: str) -> Outcomes:
-    programs = build_rust(setup, release)
+def rust(setup: Setup) -> Outcomes:
+    programs = build_rust(setup)
     tour = as_one_test(setup, "tour", setup.in_cluster(programs["tour"]), setup.out)
     workers: dict[str, Command] = {"rust": [programs["conformance_worker"]]}
-    return tour | conformance_cases(setup, release, workers)
+    return tour | conformance_cases(setup, workers)
 
 
-def python_interpreters(setup: Setup, release: str) -> tuple[Command, Command]:
+def python_interpreters(setup: Setup) -> tuple[Command, Command]:
     """The replay checker's worker with the release's client, and with today's."""
-    source = checkout(setup, release) / "host/clients/python/src"
+    source = checkout(setup) / "host/clients/python/src"
     today: Command = [python_environment(setup) / "venv/bin/python", REPLAY_WORKERS / "worker.py"]
     return ["env", f"PYTHONPATH={source}", *today], today
 
 
-def typescript_interpreters(setup: Setup, release: str) -> tuple[Command, Command]:
-    folder = node_environment(setup, release)
+def typescript_interpreters(setup: Setup) -> tuple[Command, Command]:
+    folder = node_environment(setup)
     tsc = folder / "otel/node_modules/.bin/tsc"
     shutil.copy(REPLAY_WORKERS / "worker.ts", folder / "otel/replay.ts")
     prepare(
@@ -311,39 +309,65 @@ def typescript_interpreters(setup: Setup, release: str) -> tuple[Command, Comman
 
     # A file inside a package imports that package by its name.
     package = folder / "otel/released"
-    shutil.copytree(checkout(setup, release) / "host/clients/typescript", package)
+    shutil.copytree(checkout(setup) / "host/clients/typescript", package)
     prepare(tsc, "--project", package, "--noCheck")
     shutil.copy(folder / "plain/replay.js", package)
     return ["node", package / "replay.js"], ["node", folder / "plain/replay.js"]
 
 
-def rust_interpreters(setup: Setup, release: str) -> tuple[Command, Command]:
-    released = build_rust(setup, release)["replay_worker"]
+def rust_interpreters(setup: Setup) -> tuple[Command, Command]:
+    released = build_rust(setup)["replay_worker"]
     return [released], [setup.quorate.parent / "examples/replay_worker"]
 
 
-def suspended(setup: Setup, release: str) -> Outcomes:
+def released_binary() -> Path:
+    return Path(os.environ["QUORATE_RELEASED_BINARY"]).resolve(strict=True)
+
+
+def suspended(setup: Setup) -> Outcomes:
     outcomes: Outcomes = {}
     for language, interpreters in (
         ("python", python_interpreters),
         ("typescript", typescript_interpreters),
         ("rust", rust_interpreters),
     ):
-        if setup.pattern not in language:
+        fixed = f"{language} upgrade"
+        if setup.pattern not in fixed:
             continue
-        released, today = (shlex.join(map(str, one)) for one in interpreters(setup, release))
-        command: Command = [sys.executable, "-m", "replay", setup.quorate, "--programs", "500"]
-        command += ["--timeout", "60", f"--from-{language}", released, f"--{language}", today]
-        if release == RELEASE_WITHOUT_ORDER:
-            command.append("--released")
-        outcomes |= as_one_test(setup, language, command, CLIENTS)
+        released, today = (shlex.join(map(str, one)) for one in interpreters(setup))
+
+        # The Rust worker runs on the core, which must replay the journals of every language.
+        on_core = str(setup.quorate.parent / "examples/replay_worker")
+        for finisher, line in {language: today, "rust": on_core}.items():
+            suffix = "" if finisher == language else " on rust"
+            command: Command = ["env", f"PYTHONPATH={CLIENTS}", sys.executable, HERE / "upgrade.py"]
+            command += [released_binary(), setup.quorate, released, line]
+            outcomes |= as_one_test(setup, fixed + suffix, command, ROOT)
+
+            command = [sys.executable, "-m", "replay", setup.quorate, "--programs", "500"]
+            command += ["--timeout", "60", f"--from-{finisher}", released, f"--{finisher}", line]
+            command += ["--portable"] if suffix else []
+            outcomes |= as_one_test(setup, language + suffix, command, CLIENTS)
     return outcomes
 
 
-STEPS: dict[str, Callable[[Setup, str], Outcomes]] = {
+def deployments(setup: Setup) -> Outcomes:
+    released = released_binary()
+    script: Command = ["env", f"PYTHONPATH={CLIENTS}", sys.executable, HERE / "deployments.py"]
+
+    outcomes: Outcomes = {}
+    for language, worker in (("python", "review.py"), ("typescript", "review.ts")):
+        command = [*script, released, setup.quorate, HERE / "workers" / worker]
+        outcomes |= as_one_test(setup, language, command, ROOT)
+    return outcomes
+
+
+STEPS: dict[str, Callable[[Setup], Outcomes]] = {
     "python": python,
     "typescript": typescript,
+    "manual": manual,
     "conformance": conformance,
     "rust": rust,
     "suspended": suspended,
+    "deployments": deployments,
 }

@@ -1,4 +1,4 @@
-//! A program of release 17d08f67, which uses that release's client against today's server.
+//! A program that uses the latest release's client against today's server.
 //!
 //! `steps.py` builds this file as an example in the release's own tree. That client rejects unknown
 //! fields in several types, so each part reads a response that has one of them.

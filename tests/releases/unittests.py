@@ -1,6 +1,8 @@
 """Runs a folder's tests with unittest, and writes each one's failure, or null, to a JSON file.
 
-Usage: unittests.py FOLDER PATTERN REPORT
+Usage: unittests.py FOLDER PATTERN PART PARTS REPORT
+
+The test classes are dealt into PARTS parts, and only the one with the number PART runs, counted from 0.
 """
 
 import json
@@ -10,18 +12,20 @@ from collections.abc import Iterator
 from pathlib import Path
 
 
-def names(suite: unittest.TestSuite) -> Iterator[str]:
+def cases(suite: unittest.TestSuite) -> Iterator[unittest.TestCase]:
     for test in suite:
-        yield from names(test) if isinstance(test, unittest.TestSuite) else [test.id()]
+        yield from cases(test) if isinstance(test, unittest.TestSuite) else [test]
 
 
-def main(folder: str, pattern: str, report: str) -> None:
+def main(folder: str, pattern: str, part: str, parts: str, report: str) -> None:
     loader = unittest.TestLoader()
     loader.testNamePatterns = [f"*{pattern}*"]
-    suite = loader.discover(folder)
-    outcomes: dict[str, str | None] = dict.fromkeys(names(suite))
+    found = list(cases(loader.discover(folder)))
+    classes = list(dict.fromkeys(map(type, found)))[int(part) :: int(parts)]
+    chosen = [case for case in found if type(case) in classes]
+    outcomes: dict[str, str | None] = {case.id(): None for case in chosen}
 
-    result = unittest.TextTestRunner(verbosity=2).run(suite)
+    result = unittest.TextTestRunner(verbosity=2).run(unittest.TestSuite(chosen))
     for test, text in result.failures + result.errors:
         # A subtest is named by its parameters, which may differ from run to run.
         parent: unittest.TestCase = getattr(test, "test_case", test)

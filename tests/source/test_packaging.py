@@ -74,8 +74,10 @@ class Packaging(unittest.TestCase):
         self.assertEqual(self.package(START.replace("()", f"({options})") + session + END), "")
         expected = {
             "entry": "worker.py",
+            "uses_client": False,
             "capabilities": ["chat", "shout"],
             "pausing": ["chat"],
+            "failing": [],
             "concurrency": 3,
             "queues": ["fast"],
             "swarms": ["all"],
@@ -83,6 +85,15 @@ class Packaging(unittest.TestCase):
             "weight": 2,
         }
         self.assertEqual(self.description, expected)
+
+    def test_the_description_says_whether_any_file_uses_a_client(self):
+        for code, expected in [
+            ("from quorate import AsyncClient as Cluster", True),
+            ("def later():\n    import quorate as q\n    return q.Client()", True),
+            ("import quorate, http\nClient = getattr(http, 'Client', quorate.Worker)", False),
+        ]:
+            self.package("import helper\n" + START + END, {"helper.py": code})
+            self.assertIs(self.description["uses_client"], expected, code)
 
     def test_only_imported_files_are_shipped(self):
         shipped = {
@@ -109,6 +120,64 @@ class Packaging(unittest.TestCase):
         imports = "import direct, importlib, tools\nimportlib.import_module('dynamic')\n"
         self.package(imports + START + END, shipped | private)
         self.assertEqual(self.shipped, {"worker.py", *shipped})
+
+    def git(self, *arguments):
+        subprocess.run(["git", *arguments], cwd=self.folder, capture_output=True, check=True)
+
+    def test_ignored_files_are_left_out_and_named(self):
+        files = {
+            ".gitignore": "*.json\n!schema.json\nlocal.py\n",
+            "tools/keys/.gitignore": "id_rsa\n",
+            "tools/keys/id_rsa": "",
+            "tools/service-account.json": "",
+            "tools/local.py": "raise SystemExit('the sandbox will not run this')",
+            "tools/schema.json": "",
+            "tools/__init__.py": "try:\n    from . import local\nexcept ImportError:\n    pass\n",
+        }
+        write(self.folder, files)
+        (self.folder / "tools/alias.txt").symlink_to("keys/id_rsa")
+        shipped = {"worker.py", "tools/__init__.py", "tools/schema.json"}
+        named = "tools/alias.txt, tools/keys/id_rsa, tools/local.py, tools/service-account.json;"
+
+        for is_checkout in (False, True):
+            with self.subTest(is_checkout=is_checkout):
+                if is_checkout:
+                    self.git("init")
+                stderr = self.package("import tools\n" + START + END)
+                self.assertEqual(self.shipped, shipped)
+                self.assertIn(f"left out, because git ignores them: {named}", stderr)
+
+        self.git("add", "--force", "tools/service-account.json")
+        self.package("import tools\n" + START + END)
+        self.assertEqual(self.shipped, {*shipped, "tools/service-account.json"})
+
+    def test_a_needed_ignored_file_is_refused_until_it_is_listed(self):
+        files = {".gitignore": "made*", "app/__init__.py": "", "app/made.txt": "", "made.py": ""}
+        for code, file in {
+            "import made": "made.py",
+            "def later():\n    import made": "made.py",
+            "__import__('made')": "made.py",
+            "import app\nopen('app/made.txt').close()": "app/made.txt",
+        }.items():
+            with self.subTest(code):
+                worker = f"{code}\n{START}{END}"
+                stderr = self.refusal(worker, files | {".quorateinclude": "# None.\n\n"})
+                self.assertRegex(stderr, f"{file}, which git ignores.*quorateinclude")
+                self.assertIn(".quorateinclude", self.watched)
+
+                self.assertEqual(self.package(worker, {".quorateinclude": "made.py\napp/\n"}), "")
+                self.assertIn(file, self.shipped)
+
+    def test_rules_above_the_worker_count_unless_they_ignore_its_folder(self):
+        self.git("init")
+        write(self.folder, {".gitignore": "build/\n*.pem\n"})
+        files = {".gitignore": "*.key", "app/__init__.py": "", "app/a.key": "", "app/a.pem": ""}
+
+        root = self.folder
+        for name, extra in {"src": [], "build": ["app/a.pem"]}.items():
+            self.folder = root / name
+            self.package("import app\n" + START + END, files)
+            self.assertEqual(self.shipped, {"worker.py", "app/__init__.py", *extra})
 
     def test_a_syntax_error_names_its_line_and_is_watched(self):
         stderr = self.refusal("import helper\n" + START + END, {"helper.py": "a = 1\ndef (:\n"})

@@ -22,24 +22,19 @@ _PLACES = ("input", "state", "step", "result", "signal", "event")
 _LARGE_BYTES = 70_000
 
 
-def _drain_seconds(site: Site) -> float:
-    """The default timeout, plus the longest step."""
-    return 25 + site.options.stream_seconds
-
-
 def fleet(site: Site) -> Fleet:
-    command = [sys.executable, str(PROGRAMS / "office.py"), str(SLOTS), str(_drain_seconds(site))]
+    command = [sys.executable, str(PROGRAMS / "office.py"), str(SLOTS)]
     return Fleet(site, NAMESPACE, command)
 
 
 class Reports(Application):
-    """A workflow whose steps stream from the model, and which far outlasts its worker's drain."""
+    """A workflow whose steps stream from the model, and which outlasts several deploys."""
 
     name = "reports"
 
     def __init__(self, site: Site) -> None:
         super().__init__(site)
-        self.planned_seconds = 4 * _drain_seconds(site)
+        self.planned_seconds = 100 + 4 * site.options.stream_seconds
 
     async def request(self, number: int, random: Random) -> None:
         count = math.ceil(self.planned_seconds / self.site.options.stream_seconds)

@@ -27,6 +27,7 @@ env.REVISION = "{revision}"
 namespace = "{namespace}"
 name = "shop"
 rate = "{revision}/s"
+burst = 2
 """
 
 
@@ -48,7 +49,7 @@ class PythonOrders(_Orders):
 
     def __init__(self, site: Site) -> None:
         super().__init__(site)
-        command = [sys.executable, str(PROGRAMS / "order.py"), builds.python_order()]
+        command = [sys.executable, str(PROGRAMS / "order.py")]
         self.fleet = Fleet(site, self.name, command)
 
     async def request(self, number: int, random: Random) -> None:

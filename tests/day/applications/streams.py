@@ -23,6 +23,8 @@ MODEL = "writer"
 _OTHER_MODEL = "example/Translator-1.5B"
 # With an even choice among the four servers, one is left out in 1 of 10 million runs.
 _FINAL_REQUESTS = 60
+# The start of a prompt whose reply takes no time.
+_QUICK = "quick"
 
 
 class Streams(Application):
@@ -42,8 +44,9 @@ class Streams(Application):
         self._slow = Proxy(site, "slow", models, Trouble.SLOW)
         self._other_model = Proxy(site, "other-model", [_OTHER_MODEL])
 
-        components = builds.example_policies(site.options, *policies.MODEL_BALANCERS)
-        for name, component in zip(policies.MODEL_BALANCERS, components, strict=True):
+        names = [*policies.MODEL_BALANCERS, policies.THROWING_BALANCER]
+        components = builds.example_policies(site.options, *names)
+        for name, component in zip(names, components, strict=True):
             shutil.copy(component, site.home / f"{name}.wasm")
 
     async def start(self) -> None:
@@ -64,6 +67,11 @@ class Streams(Application):
     async def request(self, number: int, random: Random) -> None:
         await self._ask(MODEL, number)
 
+    async def ask_each_model(self) -> None:
+        async with asyncio.TaskGroup() as requests:
+            for model in (MODEL, MODEL, _OTHER_MODEL, _OTHER_MODEL):
+                requests.create_task(self._ask(model, next(self.site.numbers), _QUICK))
+
     async def verify(self) -> None:
         """Checks that the troubled servers are still in the pool."""
         numbers = self.site.numbers
@@ -83,8 +91,8 @@ class Streams(Application):
         if not refused:
             raise Violation("the rate-limited server got no request")
 
-    async def _ask(self, model: str, number: int) -> None:
-        prompt = f"stream-{number}"
+    async def _ask(self, model: str, number: int, kind: str = "stream") -> None:
+        prompt = f"{kind}-{number}"
         stream = await self._client.chat.completions.create(
             model=model, messages=[{"role": "user", "content": prompt}], stream=True
         )
@@ -97,4 +105,5 @@ class Streams(Application):
 
     def _reply(self, request: Any) -> Reply:
         prompt = request["messages"][0]["content"]
-        return Reply(f"write {prompt}", self.planned_seconds, Order(prompt).tokens())
+        seconds = 0 if prompt.startswith(_QUICK) else self.planned_seconds
+        return Reply(f"write {prompt}", seconds, Order(prompt).tokens())

@@ -16,7 +16,7 @@ SMALL_AMOUNT_MAX = 100
 WORDS = 8
 WORD_SECONDS = 0.15
 
-worker = Worker(version=VERSION, on_failure="pause", concurrency=16)
+worker = Worker(concurrency=16)
 
 
 def check(amount: int) -> str:

@@ -1,6 +1,6 @@
 """A worker for what the manual describes without a program: long runs, calls, attachments and bursts.
 
-Usage: office.py CONCURRENCY DRAIN_TIMEOUT
+Usage: office.py CONCURRENCY
 """
 
 import json
@@ -10,12 +10,7 @@ import urllib.request
 
 from quorate import Job, Worker
 
-worker = Worker(
-    version=os.environ["VERSION"],
-    on_failure="pause",
-    concurrency=int(sys.argv[1]),
-    drain_timeout=float(sys.argv[2]),
-)
+worker = Worker(concurrency=int(sys.argv[1]))
 
 
 def write(section: str) -> str:

@@ -1,13 +1,13 @@
-"""Runs the worker of the workflows guide, with the mock bank in place of its stub `charge_card`.
-
-Usage: order.py SOURCE
-"""
+"""An order with steps, children, a signal and a sleep, which pays at the mock bank."""
 
 import json
 import os
-import sys
 import urllib.request
 from typing import Any
+
+from quorate import Job, Worker
+
+worker = Worker()
 
 
 def charge_card(order: dict[str, list[str]]) -> Any:
@@ -16,7 +16,25 @@ def charge_card(order: dict[str, list[str]]) -> Any:
         return json.load(response)
 
 
-example: dict[str, Any] = {"__name__": "__main__"}
-exec(sys.argv[1], example)  # noqa: S102 - the source is the manual's
-example["charge_card"] = charge_card
-example["worker"].run()
+def refund(charge: dict[str, int]) -> str:
+    return f"refunded {charge['amount']}"
+
+
+@worker.task("ship")
+def ship(job: Job) -> str:
+    return f"shipped {job.text}"
+
+
+@worker.task("order")
+async def order(job: Job) -> Any:
+    charge = await job.step("charge", charge_card, job.json())
+    parts = [job.spawn(f"ship/{i}", "ship", item) for i, item in enumerate(job.json()["items"])]
+    results = await job.all(parts)
+
+    if await job.signal("approval", timeout=86400) is None:
+        return await job.step("refund", refund, charge)
+    await job.sleep("cool-off", 1)
+    return [result.text for result in results]
+
+
+worker.run()

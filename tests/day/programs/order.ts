@@ -10,7 +10,7 @@ async function pay(payment: string): Promise<unknown> {
 const chargeCard = (order: { items: string[] }) => pay(`charge ${order.items[0]}`);
 const refund = (charge: unknown) => pay(`refund ${JSON.stringify(charge)}`);
 
-const worker = new Worker({ version: process.env.VERSION, onFailure: "pause" });
+const worker = new Worker();
 worker.task("ship", async (job) => {
   await pay(`postage ${job.text}`);
 });

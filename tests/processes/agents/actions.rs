@@ -184,7 +184,7 @@ async fn tasks_are_submitted_awaited_and_cancelled_within_the_namespace() {
         ("join a,b", "comma"),
         ("flood p2 1048577", "the body of a message"),
         ("propose  value", "topic is empty"),
-        ("propose topic value", "no council"),
+        ("propose topic value", "must name the grant `council`"),
     ] {
         let refused = quorate_types::problem::INPUT_REFUSED;
         assert_mentions(&failure(&cluster, "p1", input).await, &[refused, cause]);
@@ -231,6 +231,7 @@ async fn locks_end_with_their_handle_instance_or_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn messages_do_not_wait_and_are_bounded() {
     let cluster = two_probes().await;
     ask(&cluster, "p1", "send p1 log to-itself\nsend p2 log to-another\nsend nobody hi").await;

@@ -60,7 +60,8 @@ async fn send_and_state_wait_for_space_under_the_caps() {
     let cluster = TestCluster::launch(|dir| server(dir, SESSION_PROBE, 1, "")).await;
     for (cap, script, reason) in [
         ("--max-keys 1", "send hello bob 0 append log hello", "on keys"),
-        ("--max-key-bytes 20", "step model name; fill small 100", "the bytes of keys"),
+        // The events of the earlier turns fit this cap, or the message itself would be refused.
+        ("--max-key-bytes 4000", "step model name; fill small 5000", "the bytes of keys"),
         ("--max-blob-bytes 1", "step model name; fill large 70000", "the bytes of blobs"),
     ] {
         cluster.run(&format!("quota set cap {cap}"));
@@ -72,7 +73,7 @@ async fn send_and_state_wait_for_space_under_the_caps() {
         answers(&cluster, task).await;
         assert_eq!(turn(&cluster, "bob", "get log").await, "hello");
     }
-    assert_eq!(turn(&cluster, "ann", "size small; size large").await, "100; 70000");
+    assert_eq!(turn(&cluster, "ann", "size small; size large").await, "5000; 70000");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -136,7 +137,7 @@ async fn large_results_beyond_the_memory_for_journals_hold_no_slot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn result_of_a_step_waits_for_space_among_the_journals() {
+async fn workflow_ends_although_journals_fill_the_memory() {
     let cluster =
         TestCluster::launch(|dir| server(dir, WORKFLOW_PROBE, 2, "open_tasks_mib = 1")).await;
 
@@ -151,11 +152,10 @@ async fn result_of_a_step_waits_for_space_among_the_journals() {
         await_wait(&cluster, task, signal).await;
         send(&cluster, task, signal).await;
     }
-    await_refusal(&cluster, task, "memory for journals").await;
+    assert_mentions(&answers(&cluster, task).await, &["last@4"]);
 
     send(&cluster, other, "end").await;
     answers(&cluster, other).await;
-    assert_mentions(&answers(&cluster, task).await, &["last@4"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

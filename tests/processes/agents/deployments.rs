@@ -81,6 +81,7 @@ async fn call(env: &TestCluster, capability: &str, input: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn deployment_is_placed_upgraded_replaced_scaled_and_removed() {
     let workers = [(); 2].map(|()| worker(&[("zone", "a")], Vec::new()));
     let mut env = TestCluster::with_workers(1, &workers).await;
@@ -151,6 +152,7 @@ async fn deployment_is_placed_upgraded_replaced_scaled_and_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn deployment_that_cannot_run_says_why() {
     let server = TcpListener::bind("127.0.0.1:0").expect("a port");
     let host = server.local_addr().expect("bound").to_string();
@@ -187,7 +189,7 @@ async fn deployment_that_cannot_run_says_why() {
     env.exits(&format!("agent deploy {fetcher} --name in -c in --http {host}"), 0, &["1 of 1"]);
     runs_on(&env, "in", &[1]).await;
     assert_eq!(call(&env, "in", &format!("http://{host}/")).await, "0");
-    env.exits(&format!("agent deploy {fetcher} --name in -c in"), 0, &["1 of 1"]);
+    env.exits(&format!("agent deploy {fetcher} --name in --unset http"), 0, &["1 of 1"]);
     assert_eq!(call(&env, "in", &format!("http://{host}/")).await, "1", "the host is withdrawn");
     env.run(&format!("agent deploy {fetcher} --name out --http a.test --no-wait"));
     waits(&env, "out", "node n2 refuses it (`a.test` is not in `http`").await;
@@ -267,4 +269,27 @@ async fn signatures_are_enforced_and_releases_run_by_name() {
     assert_eq!([call(&env, "old", "x").await, call(&env, "new", "x").await], ["a", "b"]);
     env.exits("agent deploy digger@1.0.0 --name again", 5, &["older than 2.0.0"]);
     env.exits("agent deploy digger@1.0.0 -c old --replicas 2", 0, &["2 of 2"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn apply_in_one_namespace_leaves_another_on_its_own_code() {
+    let env = TestCluster::with_workers(1, &[]).await;
+    let file = |letter: u8| write_file(env.dir(), &format!("{letter}.wasm"), &version(letter));
+    let answers = || ["a", "b"].map(|namespace| env.run(&format!("call dig -i x -n {namespace}")));
+    let letters = || answers().map(|answer| answer.chars().next());
+    env.run(&format!("agent deploy {} -n a --grant log,clock", file(b'1')));
+    env.run(&format!("agent deploy {} -n b", file(b'2')));
+
+    let upgrade = format!("agent apply {}", file(b'3'));
+    env.run(&format!("{upgrade} -n a"));
+    assert_eq!(letters(), [Some('3'), Some('2')]);
+    env.exits("agent deployments digger -n a", 0, &["clock,log"]);
+
+    env.exits(&format!("{upgrade} -n c"), 3, &["no deployment of plugin `digger`"]);
+    env.exits(&upgrade, 2, &["a,b", "--all-namespaces"]);
+    env.exits("agent rollback digger", 2, &["a,b", "--all-namespaces"]);
+    assert_eq!(letters(), [Some('3'), Some('2')]);
+
+    env.run(&format!("{upgrade} --all-namespaces"));
+    assert_eq!(letters(), [Some('3'), Some('3')]);
 }

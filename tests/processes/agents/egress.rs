@@ -107,13 +107,13 @@ async fn whole_responses_keep_their_headers_and_name_their_faults() {
     };
 
     let mut mock = Mock::start();
-    for value in ["caf\u{e9}".as_bytes(), b"caf\xe9"] {
+    for (value, text) in [("caf\u{e9}".as_bytes(), "caf\u{e9}"), (b"caf\xe9", "caf\u{fffd}")] {
         let ran = run("http", mock.host());
         let mut received = mock.next().await;
         assert_eq!(received.header("content-length"), Some("0"));
         let response = [b"HTTP/1.1 204 No Content\r\nx-name: ", value, b"\r\n\r\n"].concat();
         received.socket.write_all(&response).await.expect("sent");
-        assert_eq!(ran.await.expect("no panic").1, "caf\u{e9}");
+        assert_eq!(ran.await.expect("no panic").1, text);
     }
 
     let ran = run("http", mock.host());

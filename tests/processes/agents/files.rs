@@ -29,6 +29,7 @@ fn has_file(dir: &Path, name: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn mounts_reach_a_worker_node_and_bad_ones_change_nothing() {
     let env = TestCluster::with_workers(1, &[worker(&[], Vec::new())]).await;
     for content in ["one", "two"] {

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use crate::guests;
 use crate::harness::{
-    TIMEOUT, TestCluster, advances, agent, checks_timing, create_cluster, finished, terms,
-    write_file,
+    TIMEOUT, TestCluster, advances, agent, assert_mentions, checks_timing, create_cluster,
+    finished, terms, write_file,
 };
 use quorate_client::{CallRequest, PolicyOptions, PolicySource};
 use quorate_types::service::Consistency;
@@ -126,6 +126,32 @@ async fn crashing_agent_is_restarted_and_reported() {
     };
     assert!(reason.contains("unreachable") && reason.contains("it comes back in 1 s"), "{reason}");
     assert_eq!(incarnation.0, 2);
+}
+
+/// An uncaught exception ends a JavaScript or Go instance with an exit, and a Python or Rust instance
+/// with a message and a trap. The probe does both.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
+async fn exception_fails_only_its_attempt() {
+    let env = start(1, &guests::wasi::Probe::Agent.bytes(), &[]).await;
+    let run = async |input: &str| {
+        let input = Payload::Inline(input.to_owned().into());
+        let mut spec =
+            TaskSpec { capabilities: vec!["probe".to_owned()], input, ..TaskSpec::default() };
+        spec.retry.attempts_max = 1;
+        finished(&env.client, env.client.submit(spec).await.expect("accepted").id).await
+    };
+
+    for (input, error) in [("exit 1", "exit status 1"), ("panic no model", "no model")] {
+        for _task in 0..6 {
+            assert_mentions(&run(input).await.error.expect("an error"), &[error]);
+        }
+    }
+
+    assert_eq!(run("back").await.result, Some(Payload::Inline("BACK".into())));
+    let agents = env.client.agents(&[], Consistency::Linearizable).await.expect("replies");
+    assert_eq!(agents[0].incarnation.0, 1, "the agent was restarted");
+    env.exits("agent logs dig-1", 0, &["no model"]);
 }
 
 /// The errors that hostile agents cause.

@@ -27,6 +27,7 @@ async fn agent_with(env: &TestCluster, capability: &str) -> Option<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn hosted_handlers_take_http_requests_if_they_opt_in() {
     let create = |dir: &Path| {
         let cluster = create_cluster(dir, 3, Vec::new());

@@ -3,6 +3,7 @@
 mod actions;
 mod back_pressure;
 mod deployments;
+mod drains;
 mod egress;
 mod files;
 mod hosted;
@@ -11,7 +12,9 @@ mod interfaces;
 mod mock;
 mod passthrough;
 pub(crate) mod programs;
+mod redaction;
 mod registry;
+mod safe_workflows;
 pub(crate) mod secrets;
 mod sessions;
 mod source;

@@ -3,11 +3,13 @@
 //! The scenarios of a test run concurrently on one cluster, each with a capability of its own.
 
 mod costs;
+mod fail_closed;
 mod faults;
 mod lifecycle;
 mod messages;
 mod policies;
 mod restarts;
+mod rolling_upgrade;
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -17,7 +19,7 @@ use reqwest::{Method, RequestBuilder, Response};
 use tokio::task::{JoinHandle, block_in_place};
 
 use super::mock::{self, Mock};
-use crate::harness::{Program, TestCluster, http, until_async};
+use crate::harness::{Program, QUORATE, TestCluster, http, until_async};
 
 /// Callers enter at the last node, and proxies register at the first.
 #[tokio::test(flavor = "multi_thread")]
@@ -38,6 +40,7 @@ async fn proxy_passes_messages_through_another_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn proxy_handles_faults_of_its_upstream() {
     let cluster = TestCluster::of(1).await;
 
@@ -55,6 +58,23 @@ async fn proxy_handles_faults_of_its_upstream() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn call_token_gets_only_the_kind_and_trace_of_a_failure() {
+    faults::call_token_gets_no_cause_of_a_failure(&TestCluster::of(1).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn caller_may_repeat_what_the_only_server_refused() {
+    faults::last_refusal_may_be_repeated(&TestCluster::of(1).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn response_counts_although_its_server_closes_before_it_reads_the_body() {
+    let cluster = TestCluster::of(1).await;
+    faults::early_refusal_moves_a_large_post_on(&cluster).await;
+    faults::early_close_without_a_response_is_final(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn proxy_reports_authenticates_and_drains() {
     let cluster = TestCluster::of(1).await;
 
@@ -63,6 +83,7 @@ async fn proxy_reports_authenticates_and_drains() {
         lifecycle::gauges_become_metrics(&cluster),
         lifecycle::drain_finishes_running_streams(&cluster),
         lifecycle::drain_is_bounded(&cluster),
+        lifecycle::replaced_proxy_yields(&cluster),
         lifecycle::limited_token_serves_its_namespace(&cluster),
     );
     lifecycle::bad_settings_are_refused(&cluster);
@@ -74,6 +95,15 @@ fn proxy(cluster: &TestCluster, capability: &str, url: &str, flags: &str) -> Pro
 }
 
 fn proxy_with(cluster: &TestCluster, arguments: &str, variables: &[(&str, &str)]) -> Program {
+    proxy_of(QUORATE, cluster, arguments, variables)
+}
+
+fn proxy_of(
+    binary: &str,
+    cluster: &TestCluster,
+    arguments: &str,
+    variables: &[(&str, &str)],
+) -> Program {
     static STARTED: AtomicU32 = AtomicU32::new(0);
     let log = cluster.path(&format!("proxy-{}.log", STARTED.fetch_add(1, Ordering::Relaxed)));
 
@@ -86,7 +116,7 @@ fn proxy_with(cluster: &TestCluster, arguments: &str, variables: &[(&str, &str)]
     let command = format!("agent proxy {arguments} -o jsonl");
     let words: Vec<_> = command.split_whitespace().collect();
 
-    let mut program = Program::start(&words, log, &environment);
+    let mut program = Program::start_program(binary, &words, log, &environment);
     let serving = block_in_place(|| program.json_lines()());
     assert!(serving["id"].is_u64(), "{serving}");
     program

@@ -8,6 +8,7 @@ use quorate_types::task_event::{TaskEvent, TaskEventKind};
 use quorate_types::{Payload, TaskId, TaskState};
 use serde_json::{Value, json};
 
+use super::workflows::paused;
 use crate::harness::{
     QUORATE, TestCluster, assert_mentions, finished, http, leader_index, read_task, until_async,
     worker, write_file,
@@ -114,6 +115,15 @@ async fn sessions_keep_their_state_when_their_agent_is_upgraded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn send_to_a_name_that_no_url_can_address_is_refused() {
+    let cluster = on_server().await;
+    let task = submit(&cluster, None, "send hello /. 0 append log hello").await;
+
+    let error = async || read_task(&cluster.client, task).await.error;
+    assert_mentions(&until_async("the refusal", error).await, &["use another name"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn events_and_progress_outlast_a_wait_and_are_not_repeated() {
     let cluster = on_restricted_worker().await;
     let script = "emit a; append log x; step model emit b, progress halfway; emit c; signal go; \
@@ -168,6 +178,27 @@ async fn live_events_of_a_failed_try_or_step_are_dropped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn event_before_a_step_outlasts_a_cancel_and_a_final_failure() {
+    let cluster = on_server().await;
+
+    let cancelled = submit(&cluster, Some("ann"), "emit hi; step model emit a, await never").await;
+    Reader::of(cancelled).await_events(&cluster, &["hi", "a"]).await;
+    cluster.run(&format!("task cancel {cancelled} --grace 0"));
+    assert_eq!(finished(&cluster.client, cancelled).await.state, TaskState::Cancelled);
+    assert_eq!(Reader::of(cancelled).read(&cluster).await, ["hi"]);
+
+    for script in ["emit hi; begin model; emit a; fail", "emit hi; fail"] {
+        let failed = submit(&cluster, Some("bob"), script).await;
+        assert_eq!(finished(&cluster.client, failed).await.state, TaskState::DeadLetter);
+        assert_eq!(Reader::of(failed).read(&cluster).await, ["hi"], "{script}");
+
+        cluster.run(&format!("task retry {failed}"));
+        assert_eq!(finished(&cluster.client, failed).await.attempts, 2);
+        assert_eq!(Reader::of(failed).read(&cluster).await, ["hi"], "{script}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn new_leader_gets_the_live_events_again() {
     let mut cluster = TestCluster::with_workers(3, &[worker(&[], Vec::new())]).await;
     deploy(&cluster, "--on role=worker");
@@ -215,25 +246,32 @@ async fn state_and_events_may_exceed_one_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn misuse_fails_its_turn_and_changes_nothing() {
+async fn misuse_pauses_its_turn_and_changes_nothing() {
     let cluster = on_server().await;
     let too_many_keys = Vec::from_iter((0..4097).map(|nth| format!("fill {nth} 1"))).join("; ");
     for (session, script, reason) in [
         (None, "get log", "only a turn has state"),
         (Some("ann"), "append log x; fail", "unknown command"),
-        (Some("ann"), "begin a; append log x", "in the step `a`"),
-        (Some("ann"), "begin a; send m ann 0 keys", "in the step `a`"),
-        (Some("ann"), "append log x; begin a; emit b", "`a` has not ended"),
-        (Some("ann"), "begin a; flood 18 60000", "split the step"),
-        (Some("ann"), "flood 1 70000", "an event has 70000 bytes"),
-        (Some("ann"), "drop", "only a running step"),
-        (Some("ann"), "fill  1", "must not be empty"),
-        (Some("ann"), "send m  0 keys", "must not be empty"),
-        (Some("ann"), &too_many_keys, "4096"),
     ] {
         let task = finished(&cluster.client, submit(&cluster, session, script).await).await;
         assert_eq!((task.state, task.attempts), (TaskState::DeadLetter, 1), "{reason}");
         assert_mentions(&task.error.expect(reason), &[reason]);
+    }
+
+    for (script, reason) in [
+        ("begin a; append log x", "in the step `a`"),
+        ("begin a; send m ann 0 keys", "in the step `a`"),
+        ("append log x; begin a; emit b", "`a` has not ended"),
+        ("begin a; flood 18 60000", "split the step"),
+        ("flood 1 70000", "an event has 70000 bytes"),
+        ("drop", "only a running step"),
+        ("fill  1", "must not be empty"),
+        ("send m  0 keys", "must not be empty"),
+        (&too_many_keys, "4096"),
+    ] {
+        let task = submit(&cluster, Some("ann"), script).await;
+        assert_mentions(&paused(&cluster, task).await, &[reason]);
+        cluster.run(&format!("task cancel {task} --grace 0"));
     }
     assert_eq!(turn(&cluster, "ann", "keys").await, "");
 

@@ -49,7 +49,7 @@ fn deploy(cluster: &TestCluster, version: &Version) {
 async fn api(cluster: &TestCluster, path: &str, body: Option<Value>) -> Option<Value> {
     let url = format!("{}/v1/{path}", cluster.urls()[0]);
     let request = body.map_or_else(|| http().get(&url), |body| http().post(&url).json(&body));
-    let request = request.bearer_auth(cluster.token()).header("quorate-api-version", "2");
+    let request = request.bearer_auth(cluster.token());
     let response = request.send().await.ok()?.error_for_status().ok()?;
     Some(response.json().await.unwrap_or_default())
 }
@@ -204,4 +204,18 @@ async fn run_waits_for_its_deployment_until_that_is_removed() {
 
     cluster.run("agent undeploy app");
     assert_eq!(Attempt::of(&cluster, run.task).await.version, other.name);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn worker_of_another_project_does_not_replace_one_with_its_name() {
+    let cluster = TestCluster::with_workers(1, &[]).await;
+    deploy(&cluster, &version(&cluster, 'a', &["order", "refund"]));
+    deploy(&cluster, &version(&cluster, 'b', &["order"]));
+
+    let other = format!("agent deploy {}", version(&cluster, 'c', &["chat"]).file);
+    cluster.exits(&other, 4, &["serves order", "--name", "--replace"]);
+    assert!(cluster.run("call order -i x").starts_with('b'));
+
+    cluster.run(&format!("{other} --replace"));
+    assert!(cluster.run("call chat -i x").starts_with('c'));
 }

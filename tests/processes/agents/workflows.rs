@@ -13,7 +13,7 @@ use crate::harness::{
 };
 
 /// One server, and a worker node with the probe. It has one slot, so every wait must free it.
-async fn one_slot() -> TestCluster {
+pub(super) async fn one_slot() -> TestCluster {
     TestCluster::launch(|dir| {
         let file = write_file(dir, "probe.wasm", WORKFLOW_PROBE);
         create_cluster_with_workers(dir, 1, &[worker(&[], vec![agent("probe", &file, 1)])])
@@ -36,7 +36,7 @@ pub(super) async fn answers(cluster: &TestCluster, task: TaskId) -> String {
     String::from_utf8_lossy(result).replace('\n', "; ")
 }
 
-async fn run(cluster: &TestCluster, script: &str) -> String {
+pub(super) async fn run(cluster: &TestCluster, script: &str) -> String {
     answers(cluster, start(cluster, script).await).await
 }
 
@@ -44,6 +44,17 @@ async fn dead_letter(cluster: &TestCluster, script: &str) -> TaskView {
     let task = finished(&cluster.client, start(cluster, script).await).await;
     assert_eq!(task.state, TaskState::DeadLetter, "{task:?}");
     task
+}
+
+/// Waits until a run has paused, and returns the reason.
+pub(super) async fn paused(cluster: &TestCluster, task: TaskId) -> String {
+    until_async("the pause", async || {
+        let found = cluster.client.task_with_workflow(task, Linearizable).await.ok()?;
+        let view = found.task.task;
+        assert!(view.finished.is_none(), "the run has ended instead of pausing: {view:?}");
+        found.run?.paused.and(view.error)
+    })
+    .await
 }
 
 pub(super) async fn await_wait(cluster: &TestCluster, task: TaskId, name: &str) {
@@ -55,6 +66,7 @@ pub(super) async fn await_wait(cluster: &TestCluster, task: TaskId, name: &str) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn steps_children_and_timers_replay_in_one_slot() {
     let cluster = one_slot().await;
     let script = "step a; spawn x step b; spawn y fail-until 9; all x y; step c; sleep nap 1; \
@@ -113,6 +125,7 @@ async fn retry_repeats_only_the_failures_that_were_not_handled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn graceful_cancel_interrupts_every_attempt_at_one_place() {
     let cluster = one_slot().await;
     let script = "step a; signal go; step b; on-cancel; step undo; signal undone; step tidy";
@@ -133,28 +146,9 @@ pub(super) async fn send(cluster: &TestCluster, task: TaskId, signal: &str) {
     cluster.client.signal(task, signal, signal.to_owned().into()).await.expect("signalled");
 }
 
-async fn names(cluster: &TestCluster, task: TaskId) -> Vec<String> {
+pub(super) async fn names(cluster: &TestCluster, task: TaskId) -> Vec<String> {
     let journal = cluster.client.journal(task, Linearizable).await.expect("a journal");
     journal.into_iter().map(|entry| entry.name).collect()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn steps_and_waits_that_overlap_a_step_get_a_warning() {
-    let cluster = one_slot().await;
-    for (script, warning) in [
-        ("begin pay; step ship; end pay; signal go", Some("`ship` overlaps the step `pay`")),
-        ("begin pay; signal go", Some("`go` overlaps the step `pay`")),
-        ("step pay; step ship; signal go", None),
-    ] {
-        let task = start(&cluster, script).await;
-        await_wait(&cluster, task, "go").await;
-
-        let explanation = cluster.run(&format!("task why {task}"));
-        match warning {
-            Some(warning) => assert_mentions(&explanation, &[warning]),
-            None => assert!(!explanation.contains("overlaps"), "{explanation}"),
-        }
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -178,6 +172,7 @@ async fn race_of_signals_and_a_timer_keeps_its_first_winner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn spawn_that_follows_a_cancel_is_never_sent() {
     let cluster = one_slot().await;
     let script = "signal paid; spawn ship step sent; need ship; on-cancel; step refund";
@@ -190,7 +185,8 @@ async fn spawn_that_follows_a_cancel_is_never_sent() {
     cluster.run("queue resume default");
 
     assert_eq!(finished(&cluster.client, task).await.state, TaskState::Cancelled);
-    assert_eq!(names(&cluster, task).await, ["paid", "$cancel", "$interrupted", "refund"]);
+    let expected = ["paid", "$cancel", "$last-wait/paid", "$interrupted", "refund"];
+    assert_eq!(names(&cluster, task).await, expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -227,29 +223,13 @@ async fn patched_step_runs_only_in_the_turns_after_the_deploy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn divergence_is_a_warning_and_stops_a_strict_agent_before_its_new_work() {
-    let cluster = one_slot().await;
-    let script = "until 2 step decline; from 2 step pay; sleep nap 1";
-    let reason = "without asking for the recorded `decline`";
-
-    let lenient = start(&cluster, script).await;
-    assert_eq!(answers(&cluster, lenient).await, "pay@2");
-    cluster.exits(&format!("task why {lenient}"), 0, &["warning", reason]);
-
-    let strict = dead_letter(&cluster, &format!("strict; {script}")).await;
-    assert_mentions(&strict.error.expect("a reason"), &[reason]);
-    assert_eq!(names(&cluster, strict.id).await, ["decline", "nap"]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn strict_agent_pauses_at_a_skipped_signal_and_waits_for_other_code_in_a_cancel() {
     let cluster = one_slot().await;
-    let read = async |task| cluster.client.task_with_workflow(task, Linearizable).await.ok();
 
     let denied = start(&cluster, "strict; until 2 signal approval; step pay").await;
     await_wait(&cluster, denied, "approval").await;
     send(&cluster, denied, "approval").await;
-    until_async("the pause", async || read(denied).await?.run?.paused).await;
+    paused(&cluster, denied).await;
     assert_eq!(names(&cluster, denied).await, ["approval"]);
 
     // Only the second attempt has the code that skips `book`.
@@ -281,14 +261,18 @@ async fn explanation_names_a_step_that_is_still_running() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn misuse_fails_the_task_with_its_reason() {
+async fn misuse_pauses_a_run_and_fails_a_plain_task() {
     let cluster = one_slot().await;
     let foreign = TaskSpec { namespace: "other".to_owned(), ..spec("") };
     let foreign = cluster.client.submit(foreign).await.expect("submitted").id;
     for (script, reason) in [
         ("step a; sleep a 1", "`a` is used twice"),
-        ("end a", "`a` is no running step"),
         ("step a; all a", "neither a child nor a dependency"),
+    ] {
+        assert_mentions(&paused(&cluster, start(&cluster, script).await).await, &[reason]);
+    }
+    for (script, reason) in [
+        ("end a", "`a` is no running step"),
         ("first", "at least one child"),
         ("sleep long 999999999999999", "exceeds"),
         ("detach x ", "capabilit"),

@@ -3,14 +3,11 @@
 use serde_json::json;
 
 use super::workflows::Api;
-use crate::harness::{TestCluster, until, until_async};
+use crate::harness::{TestCluster, until_async};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refused_step_is_reported_and_is_recorded_once_its_worker_drains() {
     let cluster = TestCluster::of(3).await;
-    until("the newest level", || {
-        (cluster.try_run("cluster feature-level raise").0 == Some(0)).then_some(())
-    });
     cluster.run("quota set cap --max-blob-bytes 1");
 
     let api = Api::at(&cluster, 2);

@@ -155,6 +155,7 @@ fn table_of(issuer: &MockIssuer, settings: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn nodes_accept_jwts_through_an_outage_and_a_key_rotation() {
     let issuer = MockIssuer::start().await;
     let env = launch(&table_of(&issuer, "")).await;

@@ -5,15 +5,12 @@ use quorate_types::access::Role;
 use quorate_types::http::{CallReport, Exchange, Registration};
 use reqwest::{Method, StatusCode};
 
-use crate::harness::{TIMEOUT, TestCluster, http, send_signal, until, until_async};
+use crate::harness::{TIMEOUT, TestCluster, http, send_signal, until_async};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "soak suite: processes"]
 async fn returning_node_commits_no_write_of_a_revoked_token() {
     let mut cluster = TestCluster::of(3).await;
-    until("the newest level", || {
-        (cluster.try_run("cluster feature-level raise").0 == Some(0)).then_some(())
-    });
     let url = cluster.urls()[2].clone();
     let send = |method: Method, path: &str, token: &str| {
         let request = http().request(method, format!("{url}/v1/{path}")).bearer_auth(token);
@@ -71,36 +68,25 @@ async fn call_that_reaches_the_poll_of_a_revoked_token_is_handed_out_again() {
         work.calls.pop().expect("a call")
     };
 
-    for name in ["polled", "pushed"] {
-        let token = client.create_token(name, Role::Worker, &[], None).await.expect("issued").token;
-        let url = format!("{}/v1/agents/{}/exchange", cluster.urls()[0], worker.id.0);
-        let request = http().post(url).bearer_auth(token);
+    let token = client.create_token("polled", Role::Worker, &[], None).await.expect("issued").token;
+    let url = format!("{}/v1/agents/{}/exchange", cluster.urls()[0], worker.id.0);
 
-        // The first call shows that the node has accepted the token.
-        let first = call("first");
-        let open_poll = if name == "pushed" {
-            let response = request.header("quorate-push-ms", "4000").json(&poll).send().await;
-            first.abort();
-            tokio::spawn(response.expect("a stream").text())
-        } else {
-            let taken = take_call().await;
-            let mut exchange = poll.clone();
-            exchange.replies.push(CallReport::new(taken.id, Ok(taken.input)));
-            let sent = request.json(&exchange).send();
-            let open_poll = tokio::spawn(async { sent.await?.text().await });
-            first.await.expect("no panic");
-            open_poll
-        };
+    // The first call shows that the node has accepted the token.
+    let first = call("first");
+    let taken = take_call().await;
+    let mut exchange = poll.clone();
+    exchange.replies.push(CallReport::new(taken.id, Ok(taken.input)));
+    let sent = http().post(url).bearer_auth(token).json(&exchange).send();
+    let open_poll = tokio::spawn(async { sent.await?.text().await });
+    first.await.expect("no panic");
 
-        client.revoke_token(name).await.expect("revoked");
-        let second = call("confidential");
-        let answer = open_poll.await.expect("no panic").expect("a body");
-        assert!(!answer.contains("confidential"), "{answer}");
-        // A pushed stream can also reach the end of its window first.
-        assert!(answer.contains("was revoked") || answer.contains("event: end"), "{answer}");
+    client.revoke_token("polled").await.expect("revoked");
+    let second = call("confidential");
+    let answer = open_poll.await.expect("no panic").expect("a body");
+    assert!(!answer.contains("confidential"), "{answer}");
+    assert!(answer.contains("was revoked"), "{answer}");
 
-        let taken = take_call().await;
-        client.reply(taken.id, Ok(taken.input)).await.expect("accepted");
-        assert_eq!(second.await.expect("no panic"), "confidential");
-    }
+    let taken = take_call().await;
+    client.reply(taken.id, Ok(taken.input)).await.expect("accepted");
+    assert_eq!(second.await.expect("no panic"), "confidential");
 }

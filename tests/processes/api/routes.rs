@@ -322,7 +322,7 @@ async fn queues_and_schedules(walk: &mut Walk) {
 }
 
 async fn quotas(walk: &mut Walk) {
-    let set = |name: &str| format!(r#"PUT /v1/quotas/{name} {{"queue": "q", "running": 7}}"#);
+    let set = |name: &str| format!(r#"PUT /v1/quotas/{name} {{"queue": "q", "running": 70}}"#);
     walk.write("PUT /v1/quotas/{name}", &set("x"), ["7", "8"]).await;
     for name in ["one", "gone"] {
         walk.plain(&set(name)).await;
@@ -551,6 +551,7 @@ async fn reads_agree(walk: &Walk) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak suite: processes"]
 async fn repeated_key_gets_the_recorded_answer_on_every_route() {
     walk_every_route(false).await;
 }
@@ -602,7 +603,6 @@ async fn walk_every_route(at_worker: bool) {
     }
     let mut walk = Walk { http: http(), urls, token, writes: Vec::new() };
     let raise = "POST /v1/cluster/feature-level";
-    walk.plain(&format!("{raise} {{}}")).await;
     compaction(&walk).await;
     walk.write(raise, &format!("{raise} {{}}"), ["{}", r#"{"to": 1}"#]).await;
     tasks_and_agents(&mut walk).await;

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::workflows::{Api, at_newest_level};
+use super::workflows::Api;
 use crate::harness::{TIMEOUT, TestCluster, http, leader_index, start_all, worker};
 
 const SESSION: &str = "/v1/sessions/chat/customer%2F42";
@@ -54,7 +54,7 @@ fn event(seq: u32, data: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stream_resumes_after_the_loss_of_the_leader_and_of_all_servers() {
-    let mut cluster = at_newest_level(TestCluster::of(3).await).await;
+    let mut cluster = TestCluster::of(3).await;
     let leader = leader_index(&cluster.client).await;
     let follower = (leader + 1) % 3;
     let api = Api::at(&cluster, follower);
@@ -97,7 +97,7 @@ async fn stream_resumes_after_the_loss_of_the_leader_and_of_all_servers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn open_stream_goes_on_at_the_next_leader_and_a_long_transcript_arrives_whole() {
-    let mut cluster = at_newest_level(TestCluster::of(3).await).await;
+    let mut cluster = TestCluster::of(3).await;
     let leader = leader_index(&cluster.client).await;
     let follower = (leader + 1) % 3;
     let api = Api::at(&cluster, follower);
@@ -118,8 +118,10 @@ async fn open_stream_goes_on_at_the_next_leader_and_a_long_transcript_arrives_wh
     }
     cluster.kill_node(leader).expect("killed");
 
-    let last = json!({ "token": token, "events": [event(513, &text(513))] });
-    api.ok(&format!("POST {turn}/events"), last).await;
+    // A step stores the last event. One that was only published would be lost in another election.
+    let entries = json!([{ "name": "last", "value": "" }]);
+    let last = json!({ "token": token, "entries": entries, "events": [event(513, &text(513))] });
+    api.ok(&format!("POST {turn}/journal"), last).await;
     for seq in 1..=513 {
         stream.data(&text(seq)).await;
     }
@@ -128,7 +130,6 @@ async fn open_stream_goes_on_at_the_next_leader_and_a_long_transcript_arrives_wh
 #[tokio::test(flavor = "multi_thread")]
 async fn turns_at_a_worker_node_keep_state_and_progress_and_take_one_approval_each() {
     let cluster = TestCluster::with_workers(1, &[worker(&[], Vec::new())]).await;
-    let cluster = at_newest_level(cluster).await;
     let api = Api::at(&cluster, 1);
     let agent = api.register("chat", 2).await;
     for _turn in 0..2 {
@@ -169,7 +170,7 @@ async fn turns_at_a_worker_node_keep_state_and_progress_and_take_one_approval_ea
 
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_pages_through_the_sessions_of_all_shards() {
-    let cluster = at_newest_level(TestCluster::sharded(1, 2).await).await;
+    let cluster = TestCluster::sharded(1, 2).await;
     let api = Api::at(&cluster, 0);
     let names: Vec<_> = (0..7).map(|nth| format!("{nth}:a")).collect();
     for capability in ["a", "b", "b1"] {

@@ -67,6 +67,29 @@ impl Page {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn queued_messages_need_their_own_permission() {
+    const QUEUED: &str = "GET SESSION/events?queued=true&follow=false";
+
+    let cluster = cluster().await;
+    let admin = Api::at(&cluster, 0);
+    admin.ok(&format!("POST {SESSION}/turns"), json!({ "input": "from the server" })).await;
+
+    for wanted in [json!({}), everything()] {
+        let page = Page::new(&cluster, cluster.token(), "", wanted).await;
+        assert_eq!(page.status(QUEUED, Value::Null).await, 403);
+        assert_eq!(page.status("GET SESSION/events?follow=false", Value::Null).await, 200);
+    }
+
+    let wanted = json!({ "allow": ["events", "queued"] });
+    let page = Page::new(&cluster, cluster.token(), "", wanted).await;
+    let events = page.request(QUEUED).send().await.expect("an answer");
+    assert!(events.text().await.expect("a body").contains("from the server"));
+
+    let alone = json!({ "allow": ["queued"] });
+    assert_eq!(admin.send(&format!("POST {SESSION}/tickets"), &alone).await.0, 400);
+}
+
 fn everything() -> Value {
     json!({ "allow": ["events", "send", "stop"], "signals": ["approve"] })
 }
@@ -198,7 +221,8 @@ async fn page_opens_at_the_last_turns_and_sees_a_queued_message_at_once() {
     let cluster = cluster().await;
     let admin = Api::at(&cluster, 0);
     let agent = admin.register("chat", 1).await;
-    let page = Page::new(&cluster, cluster.token(), "", everything()).await;
+    let wanted = json!({ "allow": ["events", "queued", "send"] });
+    let page = Page::new(&cluster, cluster.token(), "", wanted).await;
 
     for nth in ["1", "2", "3"] {
         page.send(nth, nth).await;

@@ -76,15 +76,9 @@ fn path_of(id: &Value) -> String {
     format!("/v1/tasks/{}", id.as_str().expect("an id"))
 }
 
-pub(super) async fn at_newest_level(cluster: TestCluster) -> TestCluster {
-    Api::at(&cluster, 0).ok("POST /v1/cluster/feature-level", json!({})).await;
-    cluster
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn one_slot_at_a_worker_node_runs_a_parent_and_its_child() {
     let cluster = TestCluster::with_workers(1, &[worker(&[], Vec::new())]).await;
-    let cluster = at_newest_level(cluster).await;
     let api = Api::at(&cluster, 1);
     let agent = api.register("work", 1).await;
     let spec = json!({ "capabilities": ["work"], "queue": "orders", "priority": 7 });
@@ -126,7 +120,7 @@ async fn one_slot_at_a_worker_node_runs_a_parent_and_its_child() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn token_of_one_namespace_cannot_reach_another_through_a_journal() {
-    let cluster = at_newest_level(TestCluster::of(1).await).await;
+    let cluster = TestCluster::of(1).await;
     let admin = Api::at(&cluster, 0);
     let agent = admin.register("work", 1).await;
     let id = admin.ok("POST /v1/tasks", json!({ "capabilities": ["work"] })).await["id"].take();
@@ -157,7 +151,7 @@ async fn token_of_one_namespace_cannot_reach_another_through_a_journal() {
 async fn hundred_thousand_waiting_tasks_hold_no_slot_and_survive_a_restart() {
     const TASKS: usize = 100_000;
     const BATCH: usize = 500;
-    let mut cluster = at_newest_level(TestCluster::of(3).await).await;
+    let mut cluster = TestCluster::of(3).await;
     let api = Api::at(&cluster, 0);
     let (agent, mut ids) = (api.register("work", 500).await, Vec::new());
     let wait = json!([{ "name": "go", "signal": true }]);

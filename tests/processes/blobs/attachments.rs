@@ -6,15 +6,17 @@ use std::path::Path;
 
 use quorate_client::{Client, Job, JobError, Worker};
 use quorate_types::{Digest, Payload, TaskId, TaskSpec, TaskState};
+use tokio::task::block_in_place;
 
 use super::compaction::archiving_cluster;
 use super::{LARGE, blob_file, data_dir, reference, single_attempt};
 use crate::harness::{
-    TIMEOUT, TestCluster, finished, metric, start_all, until, until_async, write_file,
+    TIMEOUT, TestCluster, client, finished, metric, quorate, start_all, until, until_async,
+    write_file,
 };
 
 /// Each is the content of one attachment, and names the only value that mentions it.
-const PLACES: [&str; 15] = [
+pub(super) const PLACES: [&str; 15] = [
     "input",
     "large-input",
     "archived-input",
@@ -32,7 +34,7 @@ const PLACES: [&str; 15] = [
     "large-key",
 ];
 
-fn attachment(place: &str) -> Digest {
+pub(super) fn attachment(place: &str) -> Digest {
     Digest::of(place.as_bytes())
 }
 
@@ -59,7 +61,7 @@ async fn chat(job: Job, _message: String) -> Result<(), JobError> {
     job.state().set("large", &value("large-state"))
 }
 
-async fn submit(client: &Client, capability: &str, input: String) -> TaskId {
+pub(super) async fn submit(client: &Client, capability: &str, input: String) -> TaskId {
     let input = if input.len() < LARGE {
         Payload::Inline(input.into())
     } else {
@@ -73,10 +75,19 @@ async fn submit(client: &Client, capability: &str, input: String) -> TaskId {
 
 /// Uploads every attachment, and writes the values that mention them.
 async fn attach_everywhere(cluster: &TestCluster) {
-    let client = &cluster.client;
     for place in PLACES {
-        client.put_blob(place.into()).await.expect("stored");
+        cluster.client.put_blob(place.into()).await.expect("stored");
     }
+    mention_everywhere(cluster, cluster.token()).await;
+}
+
+/// Writes the values that mention the attachments, in the default namespace.
+pub(super) async fn mention_everywhere(cluster: &TestCluster, token: &str) {
+    let client = &client(cluster.targets.clone(), token);
+    let run = |command: &str| {
+        let (exit, output) = block_in_place(|| quorate(command, &cluster.targets, token));
+        assert_eq!(exit, Some(0), "{command}: {output}");
+    };
 
     let mut served = vec![submit(client, "work", value("archived-input")).await];
     served.push(client.session("chat", "ann").send(&"hello").await.expect("accepted").id);
@@ -88,18 +99,18 @@ async fn attach_everywhere(cluster: &TestCluster) {
         client.signal(waiting, "go", sized("signal").into()).await.expect("accepted");
 
         let file = write_file(&cluster.path(""), "input", sized("schedule").as_bytes());
-        cluster.run(&format!("schedule add {size}s --cron @daily --paused -c work -f {file}"));
+        run(&format!("schedule add {size}s --cron @daily --paused -c work -f {file}"));
     }
     let of_key = client.put_blob(value("large-key").into()).await.expect("stored").sha256;
-    cluster.run(&format!("kv put ann {of_key}"));
+    run(&format!("kv put ann {of_key}"));
 
     for task in served {
         assert_eq!(finished(client, task).await.state, TaskState::Completed);
     }
 }
 
-fn serve(cluster: &TestCluster) -> tokio::task::AbortHandle {
-    let handlers = Worker::new(cluster.connect()).task("order", order).session("chat", chat);
+pub(super) fn serve(client: Client) -> tokio::task::AbortHandle {
+    let handlers = Worker::new(client).task("order", order).session("chat", chat);
     let handlers = handlers.task("work", |_job: Job| async { Ok("done".to_owned()) });
     tokio::spawn(handlers.run_until(std::future::pending())).abort_handle()
 }
@@ -108,7 +119,7 @@ fn serve(cluster: &TestCluster) -> tokio::task::AbortHandle {
 #[ignore = "soak suite: processes"]
 async fn attachments_are_kept_repaired_and_backed_up() {
     let mut cluster = archiving_cluster().await;
-    let handlers = serve(&cluster);
+    let handlers = serve(cluster.connect());
     attach_everywhere(&cluster).await;
 
     // These push the earlier tasks of both shards into packs.
@@ -150,11 +161,11 @@ async fn attachments_are_kept_repaired_and_backed_up() {
 #[ignore = "soak suite: processes"]
 async fn attachments_are_erased_with_their_records() {
     let cluster = TestCluster::of(1).await;
-    let handlers = serve(&cluster);
+    let handlers = serve(cluster.connect());
     attach_everywhere(&cluster).await;
     handlers.abort();
 
-    cluster.run("task cancel --label customer=ann");
+    cluster.run("task cancel --label customer=ann --grace 0");
     cluster.run("task rm --label customer=ann");
     cluster.run("session rm chat ann");
     cluster.run("schedule rm s");
@@ -191,6 +202,7 @@ fn store_expired(dir: &Path, folder: usize, contents: [&String; 3]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn collector_keeps_attachments_that_an_earlier_release_found_unreferenced() {
     let mut cluster = TestCluster::of(1).await;
     let [inline, large, garbage] = ["inline", "large", "garbage"].map(in_each_folder);

@@ -154,8 +154,7 @@ async fn removed_customer_is_in_no_file_and_no_new_backup() {
 
     cluster.run(&format!("kv del {ERASED}/ --prefix"));
     cluster.run(&format!("session rm chat {ERASED}"));
-    cluster.run(&format!("task rm --label quorate.session={ERASED} --tree"));
-    cluster.run(&format!("task rm --label customer={ERASED} --tree"));
+    cluster.run(&format!("task rm --label customer={ERASED}"));
     assert_everywhere(&data_dir(&cluster, 0), ERASED);
     assert!(!files_with(&data_dir(&cluster, 3), ERASED).is_empty());
 
@@ -262,7 +261,6 @@ async fn removed_turn_accounts_for_only_one_of_two_uploads() {
 
     cluster.run("session rm chat ann");
     cluster.run("session rm unserved ann --force");
-    cluster.run("task rm --label quorate.session=ann");
     cluster.run("cluster compact");
     assert_eq!(count_unreadable(client, &[pending, attachment]).await, 0);
 }
@@ -315,6 +313,7 @@ async fn mounts_repeated_inputs_and_decisions_are_erased() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn repeated_submission_leaves_another_clients_upload_pending() {
     let cluster = TestCluster::of(1).await;
     let client = &cluster.client;

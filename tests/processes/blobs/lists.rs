@@ -2,7 +2,7 @@
 
 use std::future::pending;
 
-use quorate_client::{Job, JobError, Worker};
+use quorate_client::{Job, JobError, OnFailure, Worker};
 use quorate_types::TaskState;
 use serde_json::{Value, json};
 
@@ -25,6 +25,7 @@ async fn log(job: Job, message: Value) -> Result<Vec<Value>, JobError> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn list_takes_each_item_once_and_reads_whole_at_a_worker_node() {
     let cluster = TestCluster::launch(|dir| {
         let mut cluster = create_cluster(dir, 1, Vec::new());
@@ -33,8 +34,8 @@ async fn list_takes_each_item_once_and_reads_whole_at_a_worker_node() {
     })
     .await;
     let client = cluster.at(1);
-    let _worker =
-        tokio::spawn(Worker::new(client.clone()).session("log", log).run_until(pending()));
+    let unpausing = Worker::new(client.clone()).on_failure(OnFailure::Fail);
+    let _worker = tokio::spawn(unpausing.session("log", log).run_until(pending()));
     let session = client.session("log", "a");
     let send = async |message: &Value| {
         finished(&client, session.send(message).await.expect("accepted").id).await

@@ -4,11 +4,16 @@ mod attachments;
 mod compaction;
 mod damage;
 mod data;
+mod histories;
 mod lists;
+mod missed_references;
+mod missing_attachments;
+mod namespaces;
 mod outage;
 mod replacement;
 mod servers;
 mod sessions;
+mod transcripts;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -151,6 +151,7 @@ async fn assert_result(client: &Client, expected: &Expected) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn tasks_wait_without_a_slot_until_the_holder_returns() {
     let mut cluster = cluster_with_agents().await;
     let client = cluster.at(0);

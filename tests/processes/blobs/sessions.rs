@@ -21,19 +21,23 @@ use crate::mounts::{Mount, need};
 const CHATS: usize = 12;
 
 /// A cluster whose shards keep hardly any session in memory.
-async fn cluster(servers: u8, shards: u16, workers: usize) -> TestCluster {
+pub(super) async fn cluster(servers: u8, shards: u16, workers: usize) -> TestCluster {
     TestCluster::launch(|dir| {
         let mut cluster = create_sharded_cluster(dir, servers, shards, Vec::new());
         cluster.add_workers(&vec![worker(&[], Vec::new()); workers]).expect("configs");
-        for node in 1..=servers {
-            let file = dir.join(format!("node-{node}/node.toml"));
-            let text = fs::read_to_string(&file).expect("a config");
-            let text = text.replace("[cluster]\n", "[cluster]\nsessions_mib = '1KiB'\n");
-            fs::write(file, text).expect("writable");
-        }
+        move_sessions_at_once(dir, servers);
         cluster
     })
     .await
+}
+
+pub(super) fn move_sessions_at_once(dir: &Path, servers: u8) {
+    for node in 1..=servers {
+        let file = dir.join(format!("node-{node}/node.toml"));
+        let text = fs::read_to_string(&file).expect("a config");
+        let text = text.replace("[cluster]\n", "[cluster]\nsessions_mib = '1KiB'\n");
+        fs::write(file, text).expect("writable");
+    }
 }
 
 /// Keeps its history as the guide shows, and emits each message.
@@ -88,7 +92,7 @@ async fn assert_whole(client: &Client, chats: impl Iterator<Item = usize>, turns
     }
 }
 
-fn packs(dir: &Path) -> Vec<PathBuf> {
+pub(super) fn packs(dir: &Path) -> Vec<PathBuf> {
     let files = stored_blobs(dir).into_iter().map(|blob| blob_file(dir, blob));
     files.filter(|file| fs::read(file).is_ok_and(|it| it.starts_with(b"QSES"))).collect()
 }
@@ -101,6 +105,7 @@ fn has_text(path: &Path, text: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn cold_chats_go_on_after_a_killed_leader() {
     let mut cluster = cluster(3, 2, 1).await;
     let _worker = serve(cluster.connect());
@@ -116,6 +121,7 @@ async fn cold_chats_go_on_after_a_killed_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn removed_cold_chat_is_in_no_file_and_a_backup_restores_the_others() {
     let mut cluster = cluster(1, 1, 0).await;
     let worker = serve(cluster.connect());
@@ -126,7 +132,6 @@ async fn removed_cold_chat_is_in_no_file_and_a_backup_restores_the_others() {
     let marker = &message(0, 0)[..20];
     assert!(packs(&dir).iter().any(|pack| has_text(pack, marker)));
     cluster.run("session rm chat 0");
-    cluster.run("task rm --label quorate.session=0 --tree");
     cluster.run("cluster compact");
     assert!(!has_text(&dir, marker));
 
@@ -144,7 +149,7 @@ async fn removed_cold_chat_is_in_no_file_and_a_backup_restores_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn chat_with_a_lost_pack_waits_and_never_reads_as_empty() {
+async fn chat_with_a_lost_pack_pauses_and_never_reads_as_empty() {
     let cluster = cluster(1, 1, 0).await;
     let _worker = serve(cluster.connect());
     take_turn(&cluster.client, 0).await;
@@ -157,17 +162,20 @@ async fn chat_with_a_lost_pack_waits_and_never_reads_as_empty() {
 
     for part in ["", "/state", "/events"] {
         let url = format!("{}/v1/sessions/chat/0{part}", cluster.urls()[0]);
-        let response = http()
-            .get(url)
-            .header("quorate-deadline-ms", "1000")
-            .bearer_auth(cluster.token())
-            .send()
-            .await
-            .expect("an answer");
-        assert!(response.status().is_server_error(), "{part}: {:?}", response.text().await);
+        let response =
+            http().get(url).bearer_auth(cluster.token()).send().await.expect("an answer");
+        let (status, text) = (response.status(), response.text().await.expect("a body"));
+        let names = |pack: &Vec<u8>| text.contains(&format!("pack {}", Digest::of(pack).short()));
+        assert!(status == 409 && saved.iter().any(names), "{part}: {status} {text}");
     }
     let session = cluster.client.session("chat", "0");
     let waiting = session.send(&message(0, 1)).await.expect("accepted").id;
+    let error = until_async("a pause", async || {
+        let read = cluster.client.task_with_workflow(waiting, Linearizable).await.expect("a turn");
+        read.run.and_then(|run| run.paused).and(read.task.task.error)
+    })
+    .await;
+    assert!(error.contains("cannot be read from pack"), "{error}");
     send(&cluster.client, CHATS, "another chat goes on").await;
     let unreadable = async || metric(&cluster.client, "quorate_archive_packs_unreadable").await;
     until_async("a report", async || unreadable().await.filter(|it| *it > 0)).await;
@@ -176,6 +184,7 @@ async fn chat_with_a_lost_pack_waits_and_never_reads_as_empty() {
     for content in saved {
         cluster.client.put_blob(content.into()).await.expect("stored");
     }
+    cluster.run(&format!("task retry {waiting}"));
     assert_eq!(finished(&cluster.client, waiting).await.state, TaskState::Completed);
     assert_whole(&cluster.client, 0..1, 2).await;
 }
@@ -197,6 +206,7 @@ async fn report(job: Job) -> Result<String, JobError> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn waiting_workflow_replays_from_disk_after_a_killed_leader() {
     let mut cluster = cluster(3, 1, 1).await;
     let serve =
@@ -219,6 +229,7 @@ async fn waiting_workflow_replays_from_disk_after_a_killed_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn old_versions_of_a_history_do_not_fill_the_disk() {
     const TURNS: usize = 60;
     let Some(mount) = need("a tmpfs", Mount::tmpfs(100)) else { return };

@@ -51,15 +51,12 @@ fn backup_token_streams_a_backup_that_is_audited_and_remembered() {
         sample.out.trim().parse::<u64>().ok()
     };
 
-    let token = until("the feature level allows the token", || {
-        let created = run("quorate token create nightly --backup-only --ttl 3d");
-        (created.code == Some(0)).then(|| created.word())
-    });
+    let token = run("quorate token create nightly --backup-only --ttl 3d").is(0).word();
     run("quorate token create other --backup-only -n team").is(2);
     run("quorate token ls").is(0).prints("nightly  backup-only");
     run("quorate doctor").prints("token `nightly` expires in 3 days");
 
-    let invitation = run("quorate cluster invite --role worker").is(0).word();
+    let invitation = run("quorate cluster invite --role worker --unrestricted").is(0).word();
     let (start_worker, url) = node_command("worker", &format!("--join {invitation}"));
     let worker = start(&shell, &format!("HOME=$PWD/elsewhere; {start_worker}"));
     let nightly = format!("QUORATE_TOKEN={token} quorate --url {url} --ca-cert server/ca.pem");

@@ -149,7 +149,7 @@ async fn watch_of_unsuccessful_task_exits_with_1() {
     let reason = shell.run(&["task", "why", id, "-o", "json"]).await.is(0).json();
     assert_eq!(reason["waits"], "no agent has offered a slot");
     let cancelled = shell.run(&["task", "cancel", id, "-o", "json"]).await.is(0).json();
-    assert_eq!(cancelled, json!({ "id": id, "cancelled": true }));
+    assert_eq!(cancelled, json!({ "id": id, "cancelled": true, "state": "cancelled" }));
     let watched = shell.run(&["task", "watch", id]).await.is(1);
     watched.says("ended as cancelled").says(&format!("next: quorate task why {id}"));
 }
@@ -329,7 +329,7 @@ async fn lease_is_granted_renewed_listed_and_revoked() {
     let granted = shell.run(&["kv", "lease", "grant", "app", "--ttl", "60"]).await.is(0);
     let lease = granted.out.trim();
     shell.run(&["kv", "put", "app/a", "x", "--lease", lease]).await.is(0);
-    let keep = ["kv", "lease", "keep", lease, "--once"];
+    let keep = ["kv", "lease", "keep-alive", lease, "--once"];
     let stored = shell.run(&keep).await.is(0);
     assert_eq!(stored.out, format!("{lease} renewed, TTL 60s\n"));
     let listed = shell.run(&["kv", "lease", "ls", "-o", "jsonl"]).await.is(0).json();
@@ -344,7 +344,7 @@ async fn lease_is_granted_renewed_listed_and_revoked() {
 async fn lease_keepalive_runs_until_signal() {
     let shell = Shell::open().await;
     let lease = shell.run(&["kv", "lease", "grant", "app", "--ttl", "1"]).await.is(0).out;
-    let mut command = shell.command(&["kv", "lease", "keep", lease.trim(), "-o", "jsonl"]);
+    let mut command = shell.command(&["kv", "lease", "keep-alive", lease.trim(), "-o", "jsonl"]);
     let mut running = command.stdout(Stdio::piped()).spawn().expect("spawned");
     let mut lines = BufReader::new(running.stdout.take().expect("piped")).lines();
     for _sign in 0..3 {

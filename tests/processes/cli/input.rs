@@ -14,14 +14,15 @@ fn namespace_is_honoured_and_contradictions_are_errors() {
     shell.write("plain.json", r#"{"capabilities": ["a"]}"#);
     shell.write("named.json", r#"{"capabilities": ["a"], "namespace": "names-file"}"#);
     let namespace_of = |flags: &str| {
-        let script = format!("quorate task get -o json $(quorate task submit {flags})");
+        let script =
+            format!("QUORATE_NAMESPACE= quorate task get -o json $(quorate task submit {flags})");
         shell.run(&script).is(0).json()["spec"]["namespace"].clone()
     };
     assert_eq!(namespace_of("--spec plain.json -n names-flag"), "names-flag");
     assert_eq!(namespace_of("--spec plain.json"), "names");
     assert_eq!(namespace_of("--spec named.json -n names-file"), "names-file");
     shell.run("quorate task submit --spec named.json -n other").is(2).says("`names-file`");
-    shell.run("quorate task submit --spec named.json").is(0).says("overrides QUORATE_NAMESPACE");
+    shell.run("quorate task submit --spec named.json").is(2).says("QUORATE_NAMESPACE is `names`");
 
     let task = shell.run("quorate task submit -c a").is(0).word();
     for command in ["get", "why", "progress", "watch", "cancel", "retry", "rm"] {
@@ -39,7 +40,7 @@ fn namespace_is_honoured_and_contradictions_are_errors() {
     shell.run("quorate agent ls -n names").is(0).prints("named");
     assert_eq!(shell.run("quorate agent ls -n other -o json").is(0).json()["agents"], json!([]));
     shell.run(&format!("quorate agent rm {agent} -n other")).is(3).says("not `other`");
-    shell.run("quorate member ls -n names").is(0).says("--namespace has no effect");
+    shell.run("quorate member ls -n names").is(2).says("cannot keep to a namespace");
 
     let events = shell.start("exec quorate events -n names-events -o jsonl");
     until("an event of the namespace", || {
@@ -57,9 +58,8 @@ fn suspicious_names_get_a_warning() {
     shell.run(&format!("quorate task why {task}")).is(0).prints(" a ");
     shell.run(r"QUORATE_NAMESPACE=$'warnings\r' quorate kv get a/k").is(3).says("whitespace");
     shell.run("quorate agent ls -c x,y").is(0).says("comma");
-    shell.run("quorate quota set q --queue embed,mail --running 1").is(0).says("contains a comma");
-    shell.run("quorate cluster invite ls -n x").is(0).says("--namespace has no effect");
-    shell.run("quorate task submit -c a -l k=1 -l k=2").is(0).says("given twice");
+    shell.run("quorate quota set q --queue embed,mail --running 3").is(0).says("contains a comma");
+    shell.run("quorate task submit -c a -l k=1 -l k=2").is(2).says("given twice");
     shell
         .run("quorate kv put b/k plain && quorate kv put a/../b/k dots")
         .is(0)
@@ -84,7 +84,10 @@ fn mistakes_with_secrets_and_components_name_their_cause() {
     let sparse = std::fs::File::create(shell.path("huge.wasm")).expect("a file");
     sparse.set_len(5 << 30).expect("resized");
     for command in ["agent deploy", "agent apply", "policy apply", "plugin push"] {
-        shell.run(&format!("quorate {command} huge.wasm")).is(2).says("limit of 67108864 bytes");
+        shell
+            .run(&format!("QUORATE_NAMESPACE= quorate {command} huge.wasm"))
+            .is(2)
+            .says("limit of 67108864 bytes");
     }
 }
 
@@ -228,8 +231,9 @@ fn users_text_cannot_forge_output() {
 #[test]
 fn closed_pipe_keeps_the_exit_code() {
     let shell = Shell::open("pipes");
-    let waiting =
-        shell.start("quorate task submit -c nobody --wait | { head -1; exec <&-; echo > closed; }");
+    let waiting = shell.start(
+        "quorate task submit -c nobody -i '' --wait | { head -1; exec <&-; echo > closed; }",
+    );
     shell.await_file("closed");
     let task =
         until("the first state", || Some(waiting.printed("out").split_once(' ')?.0.to_owned()));
@@ -249,7 +253,7 @@ fn timeout_bounds_every_command() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let silent = silent.local_addr().expect("bound");
     let jobs = [
-        "task submit -c nobody --wait".to_owned(),
+        "task submit -c nobody -i '' --wait".to_owned(),
         "kv put a/k --file -".to_owned(),
         "kv watch a/k".to_owned(),
         "events".to_owned(),

@@ -66,6 +66,26 @@ fn process_tree_ends_whenever_the_lock_is_lost() {
 }
 
 #[test]
+fn command_that_ends_after_its_lock_was_lost_fails() {
+    let shell = Shell::open("frozen");
+    for (kind, lost) in [("lock", "lock lost"), ("elect", "leadership lost")] {
+        let script = format!("echo $PPID > {kind}; read -r line");
+        let mut holder =
+            shell.start(&format!("exec quorate {kind} app/x --ttl 1h -- sh -c '{script}'"));
+        let supervisor = shell.await_file(kind);
+
+        // When the holder wakes, the loss and the command's exit have both happened.
+        shell.run(&format!("kill -STOP {}", holder.pid())).is(0);
+        revoke_holder(&shell, kind);
+        holder.types("done\n");
+        await_gone(&supervisor);
+        shell.run(&format!("kill -CONT {}", holder.pid())).is(0);
+
+        holder.end().is(4).says(lost);
+    }
+}
+
+#[test]
 fn command_at_a_terminal_reads_it_and_gets_each_signal_once() {
     let shell = Shell::open("terminal");
     shell.write(

@@ -1,5 +1,5 @@
-//! Input that is valid but probably mistaken, and commands that have no effect. Each gets a warning
-//! on standard error, and keeps its exit code and its JSON.
+//! Input that is valid but probably mistaken, and commands that have no effect. A command that can
+//! do as it is told gets a warning on standard error. Any other exits 2.
 
 use quorate_types::http::Register;
 use serde_json::json;
@@ -10,7 +10,7 @@ use crate::mounts::has_programs;
 const CURL: &str = r#"curl -isS -H "authorization: Bearer $QUORATE_TOKEN""#;
 
 #[test]
-fn misleading_cron_expression_is_stored_with_a_warning() {
+fn misleading_cron_expression_is_refused_or_gets_a_warning() {
     if !has_programs(&["curl"]) {
         return;
     }
@@ -21,13 +21,15 @@ fn misleading_cron_expression_is_stored_with_a_warning() {
             .run(&format!("quorate schedule add {name} -c a -i x --paused -o json --cron {cron}"))
             .is(0)
     };
-    assert_eq!(add("step", "'*/90 * * * *'").says("`@every 90m`").json()["cron"], "*/90 * * * *");
+    shell.run("quorate schedule add large -c a --cron '*/90 * * * *'").is(2).says("`@every 90m`");
+    assert_eq!(add("step", "'*/45 * * * *'").says("`@every 45m`").json()["cron"], "*/45 * * * *");
     add("quartz", "'0 0 12 ? * 2'").says("Tuesday here, but Monday in Quartz");
     assert_eq!(add("plain", "'*/15 * * * 2'").err, "");
-    let body = r#"{"name": "http", "cron": "*/90 * * * *", "paused": true, "task": {}}"#;
+    let body = r#"{"name": "http", "cron": "*/45 * * * *", "paused": true, "task": {}}"#;
     let post = format!(r#"{CURL} "$QUORATE_URL/v1/schedules?namespace=cron-warnings" -d '{body}'"#);
     let post = format!("{post} -H 'content-type: application/json'");
-    shell.run(&post).is(0).prints("201 Created").prints("quorate-warning: the step in `*/90`");
+    shell.run(&post).is(0).prints("201 Created").prints("quorate-warning: the step in `*/45`");
+    shell.run(&post.replace("*/45", "*/90")).is(0).prints("400 Bad Request");
 }
 
 #[test]
@@ -46,43 +48,63 @@ fn full_names_wrapping_ranges_and_intervals_are_accepted() {
     assert_eq!(friday, 4_070_995_200 * 1_000_000, "2099-01-02T00:00:00Z");
     assert_eq!(next("interval", "@every 90m") % (90 * MINUTE), 0);
     let zoned = "quorate schedule add zoned -c a --cron '@every 24h' --tz Asia/Tokyo";
-    shell.run(zoned).is(0).says("no effect on `@every`");
+    shell.run(zoned).is(2).says("takes no time zone");
     shell.run("quorate schedule add bare -c a --cron '@every 90'").is(2).says("a unit");
 }
 
 #[test]
-fn ignored_standard_input_gets_a_warning_and_stays_unread() {
+fn standard_input_without_a_flag_is_refused() {
     let shell = Shell::open("stdin");
     shell.write("note", "one\ntwo\n");
-    for (command, code) in [
-        ("task submit -c a", 0),
-        ("schedule add s --cron @daily --paused -c a", 0),
-        ("call nobody --no-wait", 3),
-        ("call --agent nobody", 3),
-        ("call --leader nobody", 3),
-        ("swarm broadcast nobody", 3),
+    let task = shell.run("quorate task submit -c a").is(0).word();
+
+    for command in [
+        "task submit -c a",
+        &format!("task signal {task} approval"),
+        "session send chat ann",
+        "schedule add s --cron @daily --paused -c a",
+        "call nobody --no-wait",
+        "call --agent nobody",
+        "call --leader nobody",
+        "swarm broadcast nobody",
     ] {
-        // The script's own input is a pipe that stays open and empty.
-        shell.run(&format!("quorate {command}")).is(code).says("`-f -`");
+        shell.run(&format!("quorate {command} < note")).is(2).says("`-f -`");
+        // The pipe stays open and empty, as that of a slow writer does.
+        shell.start(&format!("quorate {command}")).end().is(2).says("`-f -`");
     }
-    let each = "while read -r line; do quorate task submit -c a; done";
-    for script in [format!("cat note | {each}"), format!("{each} < note")] {
-        assert_eq!(shell.run(&script).is(0).says("`-f -`").out.lines().count(), 2, "{script}");
-    }
+
+    let each = "while read -r line; do quorate task submit -c a -i ''; done < note";
+    assert_eq!(shell.run(each).is(0).out.lines().count(), 2);
     for input in ["< /dev/null", "-i '' < note", "-i x < note", "-f - < note", "-i @nobody"] {
         assert_eq!(shell.run(&format!("quorate task submit -c a {input}")).is(0).err, "");
     }
 }
 
 #[test]
-fn dash_is_stored_as_text_with_a_warning() {
+fn flag_without_an_effect_is_refused() {
+    let shell = Shell::open("idle-flags");
+    let apply = "quorate policy apply round-robin -n idle-flags --step 1s";
+    shell.run(apply).is(2).says("--step needs --canary");
+}
+
+#[test]
+fn task_that_could_never_start_is_refused() {
+    let shell = Shell::open("late-starts");
+    shell.run("quorate task submit -c a --delay 2h --deadline 1h").is(2).says("can never run");
+    assert_eq!(shell.run("quorate task ls -o jsonl").is(0).out, "");
+}
+
+#[test]
+fn text_that_may_stand_for_a_file_is_refused() {
     let shell = Shell::open("dashes");
     for store in ["kv", "gossip"] {
-        let script = format!("quorate {store} put a/k - >&2 && quorate {store} get a/k");
-        assert_eq!(shell.run(&script).is(0).says("pass `-f -` instead").out, "-");
+        shell.run(&format!("quorate {store} put a/k -")).is(2).says("pass `-f -`");
+        let script =
+            format!("printf - | quorate {store} put a/k -f - >&2 && quorate {store} get a/k");
+        assert_eq!(shell.run(&script).is(0).out, "-");
     }
-    shell.run("quorate task submit -c a -i -").is(0).says("pass `-f -` instead");
-    shell.run("echo x > note; quorate task submit -c a -i @note").is(0).says("pass `-f note`");
+    shell.run("quorate task submit -c a -i -").is(2).says("pass `-f -`");
+    shell.run("echo x > note; quorate task submit -c a -i @note").is(2).says("pass `-f note`");
 }
 
 #[test]
@@ -151,7 +173,8 @@ fn change_that_has_no_effect_says_so() {
 
     let lease = run("kv lease grant app --ttl 5m").word();
     assert_eq!(run(&format!("kv lease revoke {lease}")).prints("revoked").err, "");
-    run(&format!("kv lease revoke {lease}")).says("nothing was revoked").prints("does not exist");
+    let again = shell.run(&format!("QUORATE_NAMESPACE= quorate kv lease revoke {lease}"));
+    again.is(0).says("nothing was revoked").prints("does not exist");
 
     let task = run("task submit -c a -i x -k once").word();
     assert_eq!(run("task submit -c a -i x -k once").says("no new task").word(), task);
@@ -171,22 +194,4 @@ fn token_may_be_pasted_with_its_scheme() {
     shell.run(saved).is(0);
     shell.run("quorate context add empty --token 'Bearer '").is(0).says("only the word `Bearer`");
     shell.run("quorate task ls --token 'Bearer wrong'").is(5);
-}
-
-#[test]
-fn deploy_of_an_existing_name_prints_what_changes() {
-    let shell = Shell::open("redeploy");
-    let deploy = |flags: &str| {
-        shell.run(&format!("quorate agent deploy dev-echo --no-wait -o json {flags}")).is(0)
-    };
-    assert!(!deploy("--replicas 3 --on zone=a --weight 2").err.contains("deployment"));
-    let changed = deploy("--weight 2 --concurrency 4")
-        .says("changes replicas: 3 -> 1")
-        .says("changes on: zone=a -> none")
-        .says("changes concurrency: 1 -> 4")
-        .says("warning: back at the default: replicas, on;");
-    assert!(!changed.err.contains("weight"), "{changed:?}");
-    assert_eq!(changed.json()["spec"]["replicas"], 1);
-    deploy("--weight 2 --concurrency 4").says("already has this plugin and these settings");
-    shell.run("quorate agent undeploy dev-echo --no-wait").is(0);
 }

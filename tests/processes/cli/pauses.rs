@@ -6,7 +6,7 @@ use super::shared::Shell;
 use crate::harness::until;
 
 /// Registers the `chat` worker with further fields, and returns the path and token of its first task.
-fn lease(shell: &Shell, mut worker: Value) -> (String, Value) {
+pub(super) fn lease(shell: &Shell, mut worker: Value) -> (String, Value) {
     worker["name"] = json!("w");
     worker["capabilities"] = json!(["chat"]);
     worker["slots"] = json!(1);
@@ -59,12 +59,13 @@ fn paused_turn_is_found_explained_and_retried_with_the_others() {
 fn sender_may_stop_a_turn_only_if_its_handler_pauses() {
     let shell = Shell::open("stops");
     let run = |command: &str| shell.run(&format!("quorate {command}"));
-    let secret = run("token create stopper --role worker -o json").is(0).json()["token"].clone();
+    let secret =
+        run("token create stopper --role worker -n stops -o json").is(0).json()["token"].clone();
     let as_sender = |command: &str| shell.run(&format!("QUORATE_TOKEN={secret} quorate {command}"));
 
     let plain = run("session send chat ann --heartbeat-timeout 10m").is(0).word();
     let pausing = run("session send chat ann --heartbeat-timeout 10m").is(0).word();
-    let (path, token) = lease(&shell, json!({}));
+    let (path, token) = lease(&shell, json!({ "failing": ["chat"] }));
     as_sender("session stop chat ann").says("does not pause on failure needs operator");
     assert_eq!(shell.post("/v1/tasks:cancelling", &json!({ "ids": [plain] }))["ids"], json!([]));
 
@@ -73,7 +74,7 @@ fn sender_may_stop_a_turn_only_if_its_handler_pauses() {
     assert_eq!(shell.post("/v1/tasks:cancelling", &both)["ids"], json!([plain]));
     shell.post(&format!("{path}/complete"), &json!({ "token": token }));
 
-    lease(&shell, json!({ "pausing": ["chat"] }));
+    lease(&shell, json!({ "failing": [] }));
     as_sender(&format!("session stop chat ann --turn {plain}")).is(0).prints("no unfinished turn");
     run("session get chat ann -o json").is(0).prints(r#""running""#);
     as_sender("session stop chat ann").is(0).prints(&pausing);

@@ -289,8 +289,9 @@ fn timed(balancer: &Path, agent: &Path) {
         for name in ["pick_ns", "pick_calls", "batched_ns"] {
             assert!(metric(name) > 0.0, "{name} of {pace}");
         }
-        let is_wasm_only = ["prefix-cache", "zone"].iter().any(|name| pace["policy"] == *name);
-        assert!(pace == own || is_wasm_only || metric("native_ns") > 0.0, "{pace}");
+        let fallbacks = ["round-robin", "peak-ewma", "bounded-hash"];
+        let is_fallback = fallbacks.iter().any(|name| pace["policy"] == *name);
+        assert_eq!(metric("native_ns") > 0.0, is_fallback, "{pace}");
     }
     let pace = bench(agent);
     let [first, p50, p99] = ["first_us", "p50_us", "p99_us"].map(|name| pace[name].as_f64());

@@ -30,7 +30,7 @@ impl<'a> Attempt<'a> {
     }
 }
 
-fn await_text(job: &Job, stream: &str, text: &str) {
+pub(super) fn await_text(job: &Job, stream: &str, text: &str) {
     until(text, || job.printed(stream).contains(text).then_some(()));
 }
 
@@ -66,7 +66,7 @@ fn turn_is_watched_through_a_drop_and_a_wait() {
     run(&format!("task get {turn}")).is(0).prints("  chat ann\n");
     run(&format!("task progress {turn}")).is(0).prints("50 % asking");
     let states = shell.start(&format!("exec quorate task watch {turn}"));
-    let output = shell.start(&format!("exec quorate task output {turn}"));
+    let output = shell.start(&format!("exec quorate task output {turn} --restarts"));
     let events = shell.start(&format!("exec quorate task events {turn} --after {offset} -o json"));
     await_text(&states, "err", "50 % asking");
     await_text(&output, "out", "draft");
@@ -125,6 +125,7 @@ fn sessions_are_listed_configured_and_removed() {
     run(send).is(0).says("no new task").prints(&turn);
     assert_eq!(settings("get chat a"), json!([3_600_000, 60_000]));
     assert_eq!(settings("set chat a --idle-expiry 0"), json!([null, 60_000]));
+    assert_eq!(settings("set chat a --event-retention 0"), json!([null, 0]));
     run("set chat a").is(2);
     run("set chat absent --idle-expiry 1h").is(3);
     run("send chat '' -i hi").is(2);
@@ -140,8 +141,8 @@ fn sessions_are_listed_configured_and_removed() {
     assert_eq!(run("ls -c chat -o jsonl").is(0).json()["name"], "a");
 
     run("rm chat a").is(4).says("next: quorate session rm --force chat a -n lines");
+    shell.run(&format!("quorate task events {turn} -n other")).is(3);
     run("rm --force chat a").is(0);
     run("get chat a").is(3);
-    shell.run(&format!("quorate task events {turn}")).is(0).prints("end cancelled");
-    shell.run(&format!("quorate task events {turn} -n other")).is(3);
+    shell.run(&format!("quorate task get {turn}")).is(3);
 }

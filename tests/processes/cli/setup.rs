@@ -13,8 +13,8 @@ use serde_json::{Map, Value, json};
 
 use crate::guests::wasi::Probe;
 use crate::harness::{
-    QUORATE, TestCluster, assert_mentions, cluster_spec, create_cluster_of, http, quorate, worker,
-    write_file,
+    QUORATE, TestCluster, assert_mentions, cluster_spec, create_cluster_of, http, metric, quorate,
+    worker, write_file,
 };
 
 async fn send(env: &TestCluster, method: Method, path: &str, body: Option<Value>) -> Value {
@@ -24,7 +24,7 @@ async fn send(env: &TestCluster, method: Method, path: &str, body: Option<Value>
         request = request.header("content-type", "application/json").body(body.to_string());
     }
 
-    let response = request.header("quorate-api-version", "2").send().await.expect("a response");
+    let response = request.send().await.expect("a response");
     let is_success = response.status().is_success();
     let text = response.text().await.expect("a body");
     assert!(is_success, "{path}: {text}");
@@ -98,7 +98,7 @@ async fn set_up_everything(env: &TestCluster, dir: &Path) {
         ),
         r#"policy apply peak-ewma --config {"choices":3} --for-namespace shop -c site --on-error reject --rollback-if refused>5%"#,
         "policy apply fixed-retry --slot failure",
-        "quota set api -n shop --queue q --running 2 --waiting 9 --rate 5/10s --burst 2",
+        "quota set api -n shop --queue q --running 2 --waiting 8 --rate 5/10s --burst 2",
         "quota set keys -n shop --key t/* --ordered --weight 3",
         &format!("schedule add large -n ../odd --cron @yearly --paused -c a -f {at}/large"),
         "schedule add counted -n shop --cron @yearly --paused -c a --attempts 3",
@@ -121,10 +121,16 @@ async fn set_up_everything(env: &TestCluster, dir: &Path) {
 
     // The namespace is above these caps already.
     let schema = &get(env, "openapi.json").await["components"]["schemas"]["StoredAmounts"];
-    let caps =
-        schema["properties"].as_object().expect("the caps").keys().map(|name| {
-            (name.to_owned(), json!(if name == "idempotency_keys" { 1000 } else { 1 }))
-        });
+    let caps = schema["properties"].as_object().expect("the caps").keys().map(|name| {
+        (
+            name.to_owned(),
+            json!(match name.as_str() {
+                "idempotency_keys" => 1000,
+                "swarms" | "deployments" => 1,
+                _divided_among_shards => 2,
+            }),
+        )
+    });
     let quota = json!({ "stored": Map::from_iter(caps) });
     send(env, Method::PUT, "quotas/caps?namespace=shop", Some(quota)).await;
 }
@@ -165,7 +171,7 @@ async fn export_and_apply_reproduce_every_setting_on_an_empty_cluster() {
     assert!(!text.contains("hunter2"));
     assert_mentions(&text, &["prune_shared_policies = true"]);
     assert_mentions(&text, &["memory = \"96MiB\"", "attempts = 3", "-db.tar"]);
-    assert_mentions(&text, &["max.deployments = 1", "max.blob_bytes = \"1B\""]);
+    assert_mentions(&text, &["max.deployments = 1", "max.blob_bytes = \"2B\""]);
     assert!(dir.join("out/setup-files/mounts/shop-web-data/sub/a.txt").is_file());
     assert!(dir.join("out/setup-files/inputs/---odd-large").is_file());
 
@@ -253,6 +259,40 @@ async fn apply_changes_only_what_differs_and_prunes_only_named_namespaces() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn four_hundred_entries_share_their_commits() {
+    let env = TestCluster::of(1).await;
+    let entry = |nth| {
+        format!(
+            "[[quota]]\nname = 'q{nth}'\nqueue = 'q{nth}'\nrunning = 2\n\
+             [[schedule]]\nname = 's{nth}'\ncron = '0 0 29 2 *'\ncapabilities = ['a']\n"
+        )
+    };
+    let text: String = (0..200).map(entry).collect();
+    let syncs = async || metric(&env.client, "quorate_log_syncs_total").await.expect("a counter");
+
+    let before = syncs().await;
+    apply(&env, &text, "", 0, &["400 created"]);
+    let syncs = syncs().await - before;
+    assert!(syncs < 400, "{syncs} syncs of the log");
+    apply(&env, &text, "", 0, &["nothing to change, 400 unchanged"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refusal_within_a_batch_counts_exactly_the_changes_that_were_made() {
+    let env = TestCluster::of(1).await;
+    env.run("quota set caps --max-schedules 3");
+    let entry =
+        |nth| format!("[[schedule]]\nname = 's{nth}'\ncron = '@yearly'\ncapabilities = ['a']\n");
+    let file =
+        write_file(env.dir(), "setup.toml", (0..5).map(entry).collect::<String>().as_bytes());
+
+    let (code, output) = env.try_run(&format!("apply -f {file}"));
+    assert_ne!(code, Some(0));
+    assert_mentions(&output, &["cannot change schedule", "3 of 5 changes were made"]);
+    assert_eq!(get(&env, "schedules").await["schedules"].as_array().map(Vec::len), Some(3));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn mistake_names_its_line_and_nothing_is_changed() {
     let env = TestCluster::of(1).await;
     write_file(env.dir(), "text.wasm", b"not a component");
@@ -285,7 +325,7 @@ async fn namespaces_are_paged_and_a_limited_token_sees_only_its_own() {
     let env = TestCluster::sharded(1, 2).await;
     env.run("task submit -c absent -i x -n a");
     env.run("kv put key value -n b");
-    env.run("quota set own --queue q --running 1 -n c");
+    env.run("quota set own --queue q --running 2 -n c");
     env.run("schedule add foreign --cron @yearly --paused -c absent -i x -n d");
 
     let mut query = String::new();
@@ -310,7 +350,7 @@ async fn namespaces_are_paged_and_a_limited_token_sees_only_its_own() {
     let text = fs::read_to_string(env.path("out/setup.toml")).expect("a file");
     assert!(!text.contains("prune_shared_policies"), "{text}");
 
-    env.run("quota set platform --running 5 -n c");
+    env.run("quota set platform --running 6 -n c");
     let pruned = run(&format!("apply -f {out} --prune"));
     assert_eq!(pruned.0, Some(0));
     assert_mentions(&format!("{pruned:?}"), &["quota c/platform is not pruned"]);
@@ -371,7 +411,7 @@ async fn applying_the_active_policy_withdraws_the_one_on_trial() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn further_files_in_the_folder_are_named() {
+async fn folder_with_further_files_is_refused() {
     let env = TestCluster::of(1).await;
     let dir = tempfile::tempdir().expect("a directory");
     for name in ["setup.toml", "quotas.toml", "Agents.TOML", "README.md"] {
@@ -379,12 +419,8 @@ async fn further_files_in_the_folder_are_named() {
     }
 
     let command = format!("apply -f {}", dir.path().display());
-    env.exits(&command, 0, &["ignored: Agents.TOML, quotas.toml\n"]);
-    env.exits(
-        &format!("{command} --prune --dry-run"),
-        0,
-        &["unlisted: Agents.TOML, quotas.toml\n"],
-    );
+    env.exits(&command, 2, &["and not Agents.TOML, quotas.toml\n"]);
+    env.run(&format!("{command}/setup.toml"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -452,6 +488,7 @@ async fn upgraded_node(earlier: &[&str]) -> TestCluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn earlier_build_of_a_builtin_is_unchanged_and_exported_by_name() {
     let env = upgraded_node(&["dev-echo", "peak-ewma"]).await;
     for name in ["dev-echo", "peak-ewma", "round-robin"] {

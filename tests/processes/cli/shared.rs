@@ -96,9 +96,17 @@ impl Job {
 impl Shell {
     pub(super) fn open(namespace: &'static str) -> Self {
         static NODE: Mutex<Weak<Node>> = Mutex::new(Weak::new());
+        Self::open_at(&mut NODE.lock(), namespace)
+    }
+
+    /// Opens a shell beside a node that no other test uses.
+    pub(super) fn alone(namespace: &'static str) -> Self {
+        Self::open_at(&mut Weak::new(), namespace)
+    }
+
+    fn open_at(shared: &mut Weak<Node>, namespace: &'static str) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("a runtime");
-        let mut shared = NODE.lock();
         let node = shared.upgrade().unwrap_or_else(|| {
             let dir = tempfile::tempdir().expect("a folder");
             let mut cluster = harness::create_sharded_cluster(dir.path(), 1, 3, Vec::new());
@@ -145,6 +153,14 @@ impl Shell {
 
     /// Starts a bash script in the home directory, with `pipefail` and without a terminal.
     pub(super) fn start(&self, script: &str) -> Job {
+        self.spawn(script, Stdio::piped())
+    }
+
+    pub(super) fn run(&self, script: &str) -> Ran {
+        self.spawn(script, Stdio::null()).end()
+    }
+
+    fn spawn(&self, script: &str, input: Stdio) -> Job {
         let output = tempfile::tempdir().expect("a folder");
         let file = |name| std::fs::File::create(output.path().join(name)).expect("a file");
         let bin = Path::new(QUORATE).parent().expect("a folder").display();
@@ -157,15 +173,11 @@ impl Shell {
             .env("QUORATE_URL", self.node.cluster.urls().join(","))
             .env("QUORATE_TOKEN", self.node.cluster.token())
             .env("QUORATE_NAMESPACE", self.namespace)
-            .stdin(Stdio::piped())
+            .stdin(input)
             .stdout(file("out"))
             .stderr(file("err"))
             .spawn();
         let child = KillOnDrop(child.expect("bash and setsid are installed"));
         Job { child, script: script.to_owned(), output }
-    }
-
-    pub(super) fn run(&self, script: &str) -> Ran {
-        self.start(script).end()
     }
 }

@@ -77,7 +77,8 @@ fn run_is_inspected_and_signalled() {
         .is(0)
         .says(r#"waits for "approval/1", not for "Approval/1""#);
     let piped = shell.run(&format!("quorate task signal {task} verdict < <(echo no)"));
-    piped.is(0).says("cannot be changed").says(&format!("quorate task cancel {task}"));
+    piped.is(2).says("`-f -`");
+    shell.run(&format!("echo no | quorate task signal {task} verdict -f -")).is(0);
     run("why ID").is(0).prints("unread signals: `Approval/1`, `verdict`");
     let why = run("why ID -o json").is(0).json();
     assert_eq!(why["unread_signals"], json!(["Approval/1", "verdict"]));
@@ -90,21 +91,47 @@ fn run_is_inspected_and_signalled() {
 }
 
 #[test]
-fn tasks_are_cancelled_gracefully_and_by_filter() {
-    let shell = Shell::open("cancels");
+#[ignore = "soak suite: processes"]
+fn cancel_compensates_by_default_and_says_what_remains() {
+    let shell = Shell::open("compensations");
     let _worker = start_worker(&shell);
-    let submit = |flags: &str| shell.run(&format!("quorate task submit {flags}")).is(0).word();
-    for selection in ["ID", "--capability review"] {
-        let task = submit("-c review");
+    let submit = || {
+        let task = shell.run("quorate task submit -c review").is(0).word();
         await_wait(&shell, &task, "approval/1");
-        let cancel = format!("quorate task cancel {} --grace 1h", selection.replace("ID", &task));
-        shell.run(&cancel).is(0).says("to compensate");
-        await_wait(&shell, &task, "undone");
-        shell.run(&format!("quorate task get {task}")).is(0).prints("cancelling");
-        shell.run(&format!("quorate task signal {task} undone -i ''")).is(0);
-        shell.run(&format!("quorate task watch {task}")).is(1).says("ended as cancelled");
-    }
+        task
+    };
+    let run = |command: &str, task: &str| {
+        shell.run(&format!("quorate task {}", command.replace("ID", task)))
+    };
 
+    let outcome =
+        |task: &str| run("get ID -o json", task).json()["run"]["cancel"]["outcome"].clone();
+
+    // The command waits for a compensation that is quick.
+    let task = submit();
+    run("signal ID undone -i ''", &task).is(0);
+    assert_eq!(run("cancel ID", &task).is(0).prints(&format!("{task} cancelled")).err, "");
+    assert_eq!(outcome(&task), "compensated");
+
+    for selection in ["ID", "--capability review", "ID --grace 1h"] {
+        let task = submit();
+        run(&format!("cancel {selection}"), &task)
+            .is(0)
+            .says(&format!("{task} has yet to compensate"))
+            .says(&format!("quorate task cancel {task} --grace 0"));
+        await_wait(&shell, &task, "undone");
+        run("get ID", &task).is(0).prints("cancelling");
+
+        run(&format!("cancel {} --grace 0", selection.trim_end_matches(" --grace 1h")), &task)
+            .is(0);
+        assert_eq!(outcome(&task), "aborted");
+    }
+}
+
+#[test]
+fn tasks_are_cancelled_by_id_and_by_filter() {
+    let shell = Shell::open("cancels");
+    let submit = |flags: &str| shell.run(&format!("quorate task submit {flags}")).is(0).word();
     let [_, _, third, fourth, _] =
         ["-l run=7", "-l run=7", "", "", ""].map(|label| submit(&format!("-c absent {label}")));
     shell.run("quorate task cancel").is(2);

@@ -151,7 +151,7 @@ async fn restore_in_place_never_reuses_tokens_or_revisions() {
     let whole = fs::read(&file).expect("present");
     fs::write(&cut, &whole[..whole.len() - 100]).expect("I/O");
     env.exits(&restore(&env, 1, &cut, ""), 7, &["is truncated", "quorate cluster backup"]);
-    let strange = "--era 4:000000000000000000000000000000ab";
+    let strange = "--generation 4:000000000000000000000000000000ab";
     env.exits(&restore(&env, 1, &file, strange), 2, &["does not follow the backup's generation 0"]);
     assert!(!data(&env, 1).exists(), "a rejected restore leaves no files");
 
@@ -161,10 +161,10 @@ async fn restore_in_place_never_reuses_tokens_or_revisions() {
     // The mark identifies the backup, so another backup's generation is rejected.
     let (number, mark) = generation.split_once(':').expect("a number and a mark");
     let first = if mark.starts_with('0') { '1' } else { '0' };
-    let other = format!("--era {number}:{first}{}", &mark[1..]);
+    let other = format!("--generation {number}:{first}{}", &mark[1..]);
     env.exits(&restore(&env, 2, &file, &other), 4, &["restored from a different backup"]);
     for node in [2, 3] {
-        let output = env.run(&restore(&env, node, &file, &format!("--era {generation}")));
+        let output = env.run(&restore(&env, node, &file, &format!("--generation {generation}")));
         assert!(output.contains(&generation), "{output}");
         let verify = format!("storage verify {}", data(&env, node).display());
         assert!(env.run(&verify).contains("1 with 300000 bytes"));
@@ -226,7 +226,7 @@ async fn running_cluster_rejects_restored_node() {
     // The restore trusts a generation that matches the backup, but the running cluster does not.
     let digest = inspect_backup(&file).expect("a backup").digest.to_string();
     let generation = format!("1:{}00000000000000ab", &digest[..16]);
-    env.run(&restore(&env, 3, &file, &format!("--era {generation}")));
+    env.run(&restore(&env, 3, &file, &format!("--generation {generation}")));
 
     let stop = Arc::new(AtomicBool::new(false));
     let submitting = tokio::spawn(submit(env.connect(), Arc::clone(&stop)));

@@ -226,9 +226,8 @@ fn stateful_set_forms_a_cluster_and_survives_rescheduling_and_a_lost_volume() {
     assert_eq!(client(&lan, "kv get app/config").as_deref().map(str::trim), Some("hello"));
 }
 
-const DRAIN_VARIABLE: &str = "QUORATE_NODE_DRAIN_TIMEOUT_S";
-/// The time for which a model may stream one reply.
-const LONG_REPLY_S: u32 = 300;
+/// The default of `node.drain_timeout_s`.
+const DRAIN_S: u32 = 600;
 /// The time that a node needs to exit after its drain.
 const EXIT_S: u32 = 30;
 
@@ -248,21 +247,21 @@ fn pre_stop_hook_exists_in_the_image_and_leaves_time_to_shut_down() {
 
     let key = "terminationGracePeriodSeconds: ";
     let grace = MANIFEST.lines().find_map(|line| line.trim().strip_prefix(key)).expect("a period");
-    let (_before, rest) = MANIFEST.split_once(DRAIN_VARIABLE).expect("a drain timeout");
-    let drain = rest.split('"').nth(1).expect("its value");
-    let [delay, drain, grace] = [&*delay, drain, grace].map(seconds);
+    let [delay, grace] = [&*delay, grace].map(seconds);
 
     // The hook counts against the grace period.
-    assert!(delay > 0 && drain >= LONG_REPLY_S, "a hook of {delay} s and a drain of {drain} s");
-    assert!(grace >= delay + drain + EXIT_S, "a grace period of {grace} s");
+    assert!(delay > 0, "a hook of {delay} s");
+    assert!(grace >= delay + DRAIN_S + EXIT_S, "a grace period of {grace} s");
+    assert!(!MANIFEST.contains("DRAIN_TIMEOUT"), "the manifest keeps the default drain");
 }
 
 #[test]
 fn systemd_unit_leaves_time_to_drain() {
-    let [drain, stop] = [&format!("Environment={DRAIN_VARIABLE}="), "TimeoutStopSec="]
-        .map(|key| seconds(UNIT.lines().find_map(|line| line.strip_prefix(key)).expect(key)));
+    let stop = UNIT.lines().find_map(|line| line.strip_prefix("TimeoutStopSec="));
+    let stop = seconds(stop.expect("a stop timeout"));
 
-    assert!(drain >= LONG_REPLY_S && stop >= drain + EXIT_S, "a drain of {drain} s in {stop} s");
+    assert!(stop >= DRAIN_S + EXIT_S, "a stop timeout of {stop} s");
+    assert!(!UNIT.contains("DRAIN_TIMEOUT"), "the unit keeps the default drain");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! join tokens.
 
 mod autoscaling;
+mod copies;
 mod restricted;
 mod rotation;
 
@@ -137,7 +138,8 @@ impl Machine {
             value: node.listen.clone(),
         };
         let dir = NodeDirectory::new(self.path(node.name), vec![listen]);
-        let draft = dir.draft(Some(node.name)).expect("valid");
+        let draft =
+            dir.draft(Some(node.name), |_ip| unreachable!("the port is given")).expect("valid");
         let joined = dir.join(&draft, token.parse().ok(), TIMEOUT);
         tokio::runtime::Runtime::new().expect("a runtime").block_on(joined).expect("admitted");
         let file = |name| self.path(node.name).join(name);
@@ -145,6 +147,18 @@ impl Machine {
         fs::rename(file("node.toml"), file("node.toml.new")).expect("written");
         fs::write(file("joining"), "").expect("writable");
     }
+}
+
+#[test]
+fn peer_port_of_0_becomes_one_that_no_connection_can_take() {
+    const EPHEMERAL_PORT_MIN: u16 = 32_768;
+    let machine = Machine::new();
+    let node = Flags { listen: "127.0.0.1:0".to_owned(), ..Flags::new("a") };
+    let _node = machine.start(&node, &[], 1);
+
+    let config = NodeDirectory::new(machine.path("a"), Vec::new()).config().expect("valid");
+    let port = config.expect("a member").node.listen.port();
+    assert!((1..EPHEMERAL_PORT_MIN).contains(&port), "{port}");
 }
 
 #[test]
@@ -206,7 +220,7 @@ fn worker_joins_without_the_secret_and_returns_after_its_removal() {
     let machine = Machine::new();
     let [a, w] = ["a", "w"].map(Flags::new);
     let server = machine.start(&a, &[], 1);
-    let (token, _id) = machine.invite("--role worker --uses 2");
+    let (token, _id) = machine.invite("--role worker --unrestricted --uses 2");
     assert_eq!(machine.run("cluster invite ls")["invitations"][0]["role"], "worker");
     machine.refused(&w, &["--join", &token, "--label", "gpu"], 1, "write KEY=VALUE");
     let flags = ["--join", &token, "--label", "gpu=a100", "--label", "zone=b"];
@@ -357,4 +371,33 @@ fn first_node_creates_no_cluster_while_an_initial_node_is_unaccounted_for() {
         assert!(!machine.path("a/node.toml").exists(), "it has created a cluster");
         machine.read("a.log").contains("no seed leads to the initial node `c`").then_some(())
     });
+}
+
+#[test]
+#[ignore = "soak suite: processes"]
+fn first_node_with_an_empty_disk_waits_for_the_cluster_that_is_down() {
+    let machine = Machine::new();
+    let secret = machine.path("shared");
+    fs::write(&secret, quorate_node::new_key()).expect("writable");
+    fs::set_permissions(&secret, fs::Permissions::from_mode(0o440)).expect("ours");
+    let secret = secret.to_str().expect("UTF-8");
+    let [a, b] = ["a", "b"].map(Flags::new);
+    drop(machine.start(&b, &["--secret-file", secret], 1));
+
+    let both = format!("{},{}", a.listen, b.listen);
+    let start = |seeds: &str, reason: &str| {
+        let flags = ["--secret-file", secret, "--seed", seeds, "--first", "a"];
+        let first = machine.spawn(&a, &flags, &[]);
+        until("the first node waits", || {
+            assert!(!machine.path("a/node.toml").exists(), "it has created a second cluster");
+            let reason = format!("cannot create a cluster either: {reason}");
+            machine.read("a.log").contains(&reason).then_some(())
+        });
+        first
+    };
+    drop(start(&a.listen, "the seeds do not show whether other nodes have one"));
+    let mut first = start(&both, &b.listen);
+
+    let _member = machine.start(&b, &[], 1);
+    assert_eq!(first.first_json()["node"], 2);
 }

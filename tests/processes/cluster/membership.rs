@@ -51,7 +51,7 @@ fn newcomer(env: &TestCluster, id: u64, knows: u64) -> JoiningNode {
     let shards = NodeConfig::read(&env.path("node-1/node.toml")).expect("a config").cluster.shards;
     let seed = entry(env, knows, knows);
     let text = format!(
-        "[cluster]\nid = \"local\"\nshards = {shards}\n[node]\nid = {id}\njoins = true\ndata_dir = \"data\"\n\
+        "[cluster]\nid = \"local\"\nshards = {shards}\n[node]\nid = {id}\njoin = true\ndata_dir = \"data\"\n\
          key_file = \"key\"\nlisten = \"{listen}\"\n[api]\nlisten = \"{api}\"\n\
          token_file = \"../token\"\n[[member]]\nid = {id}\nname = \"node-{id}\"\n\
          peer = \"{peer}\"\naddress = \"{listen}\"\n{seed}"

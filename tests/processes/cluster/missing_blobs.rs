@@ -55,8 +55,6 @@ pub(crate) async fn until_caught_up(client: &Client, cluster: &Path, blobs: &[Di
 #[ignore = "soak suite: processes"]
 async fn backup_with_two_of_five_servers_down_is_whole_or_says_what_it_lacks() {
     let mut env = TestCluster::of(5).await;
-    // Below level 26, the checksum would count as a blob that a stopped server may have.
-    env.run("cluster feature-level raise");
     // Uploads enter at a server that is going to be down.
     let doomed = env.at(4);
     let mut tasks = Vec::new();

@@ -29,11 +29,17 @@ pub(crate) fn assert_p256(host: &Host<'_>) {
     }
 }
 
-/// Starts a server and a worker node, and saves the CA's certificate on both hosts.
-pub(crate) fn start(program: &str, server: &Host<'_>, worker: &Host<'_>) -> [Running; 2] {
+/// Starts a server and a worker node, and saves the CA's certificate on both hosts. `invite` has the
+/// flags of the worker's invitation.
+pub(crate) fn start(
+    program: &str,
+    invite: &str,
+    server: &Host<'_>,
+    worker: &Host<'_>,
+) -> [Running; 2] {
     let command = START.replacen("quorate", program, 1);
     let first = server.serve(&command);
-    let token = server.run("quorate cluster invite --role worker");
+    let token = server.run(&format!("{program} cluster invite {invite}"));
     for host in [server, worker] {
         server.copy("/srv/quorate/ca.pem", host, "saved.pem");
     }
@@ -44,7 +50,7 @@ pub(crate) fn start(program: &str, server: &Host<'_>, worker: &Host<'_>) -> [Run
 fn servers_and_worker_nodes_accept_envoys_default_handshake() {
     let Some(lan) = Lan::new(2) else { return };
     let [server, worker] = [0, 1].map(|index| Host::new(&lan, index));
-    let _nodes = start("quorate", &server, &worker);
+    let _nodes = start("quorate", "--role worker --unrestricted", &server, &worker);
     assert_p256(&server);
     assert_p256(&worker);
 }

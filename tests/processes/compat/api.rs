@@ -84,9 +84,14 @@ pub(super) fn texts<'a>(list: &'a Value, pointer: &str) -> Vec<&'a str> {
 
 /// Asserts that every node serves the recorded response of every route.
 pub(super) async fn assert_recorded_responses(fixture: &Fixture) {
+    assert_responses(fixture, &fixture.responses()).await;
+}
+
+/// Asserts that every node serves these responses. A key that is no route is skipped.
+pub(super) async fn assert_responses(fixture: &Fixture, responses: &BTreeMap<String, Value>) {
     for node in 0..fixture.cluster.urls().len() {
         let api = Api::new(fixture, node);
-        for (route, recorded) in api.recorded.iter().filter(|(key, _value)| key.starts_with('/')) {
+        for (route, recorded) in responses.iter().filter(|(key, _value)| key.starts_with('/')) {
             assert_contains(&api.get(route).await, recorded, &format!("{}{route}", api.url));
         }
     }

@@ -26,5 +26,5 @@ async fn archived_tasks_open_as_recorded_and_still_deduplicate() {
     for name in ["quorate_tasks_archived", "quorate_tasks_evicted_total"] {
         assert!(metric(&client, name).await > Some(0), "{name}");
     }
-    fixture.stop_and_verify();
+    fixture.raise_and_verify().await;
 }

@@ -8,24 +8,10 @@ use quorate_types::queue::ScopedName;
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::view::TaskView;
 use quorate_types::{TaskId, TaskState};
-use tempfile::TempDir;
 
 use super::fixture::Fixture;
-use crate::faults::clocks::{FakeClock, assert_appointments, is_near, now};
-use crate::harness::{QUORATE, until_async};
-use crate::mounts::need;
-
-/// Unpacks an archive for nodes whose clocks are right, as of just after it was written. Returns
-/// how many seconds these clocks are ahead of this machine's.
-pub(super) fn unpack(archive: &str) -> Option<(TempDir, Fixture, i64)> {
-    let dir = tempfile::tempdir().expect("a folder");
-    let clock = need("libfaketime", FakeClock::new(dir.path(), QUORATE))?;
-    let fixture = Fixture::unpack_for(archive, 3, &clock.program);
-    let ended = fixture.responses()["ended"].as_i64().expect("a time in seconds");
-    let seconds = ended + 10 - i64::try_from(now().as_millis() / 1_000).expect("a time");
-    (1..=3).for_each(|node| clock.set(node, seconds));
-    Some((dir, fixture, seconds))
-}
+use crate::faults::clocks::{assert_appointments, is_near};
+use crate::harness::until_async;
 
 /// Asserts that every task shows when it was really submitted, and waits for its delay of two days.
 async fn assert_tasks_and_schedule(fixture: &Fixture, client: &Client, seconds: i64) {
@@ -50,19 +36,18 @@ async fn assert_tasks_and_schedule(fixture: &Fixture, client: &Client, seconds: 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn directory_that_was_left_a_day_ahead_heals_when_it_is_opened() {
-    let Some((_dir, mut fixture, seconds)) = unpack("v4/clock.tar.gz") else { return };
+    let Some(mut fixture) = Fixture::unpack_at_its_date("v4/clock.tar.gz", 3) else { return };
+    let seconds = fixture.clock_offset;
     let client = fixture.start().await;
-    let is_raised = async || {
-        client.cluster().await.ok()?.iter().all(|node| node.feature_level == 17).then_some(())
-    };
-    until_async("the cluster raises its feature level", is_raised).await;
     assert_appointments(&client, seconds).await;
     assert_tasks_and_schedule(&fixture, &client, seconds).await;
+    fixture.raise_and_verify().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn steps_of_the_clock_in_snapshots_and_log_open_whole() {
-    let Some((_dir, mut fixture, seconds)) = unpack("v5/clock.tar.gz") else { return };
+    let Some(mut fixture) = Fixture::unpack_at_its_date("v5/clock.tar.gz", 3) else { return };
+    let seconds = fixture.clock_offset;
     (1..=3).for_each(|node| _ = fixture.run(&format!("storage verify DIR/node-{node}/data")));
     let client = fixture.start().await;
     let responses = fixture.responses();
@@ -71,4 +56,5 @@ async fn steps_of_the_clock_in_snapshots_and_log_open_whole() {
     fixture.assert_routes(&routes).await;
     assert_tasks_and_schedule(&fixture, &client, seconds).await;
     assert_appointments(&client, seconds).await;
+    fixture.raise_and_verify().await;
 }

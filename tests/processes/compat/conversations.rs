@@ -1,17 +1,12 @@
 //! A workload of sessions that uses only what feature level 26 has.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use quorate_client::{Client, ClientError, EventJson as _, Job, JobError, Worker};
+use quorate_client::{Client, ClientError, EventJson as _};
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::task_event::TaskEventKind;
 use quorate_types::{TaskId, TaskState};
-use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 
 use crate::harness::{TIMEOUT, finished};
 
@@ -25,56 +20,6 @@ const MESSAGES: [&str; 3] = ["hello", REFUND, "thanks"];
 const LAST_MESSAGE: &str = "bye";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How often the step of each session's message has run.
-type Effects = Arc<Mutex<BTreeMap<(String, String), u32>>>;
-
-async fn chat(job: Job, message: String, effects: Effects) -> Result<(), JobError> {
-    let session = job.session().unwrap_or_default().to_owned();
-    let answer = || async {
-        *effects.lock().entry((session.clone(), message.clone())).or_default() += 1;
-        job.emit(&message)
-    };
-    job.step("answer", answer).await?;
-    if message == REFUND {
-        job.signal(SIGNAL).await?;
-    }
-
-    let mut history = job.state().get::<Vec<String>>(HISTORY).await?.unwrap_or_default();
-    history.push(message);
-    job.state().set(HISTORY, &history)
-}
-
-/// The external worker that runs the turns of every [`Conversation`].
-pub(super) struct ChatWorker {
-    effects: Effects,
-    stop: oneshot::Sender<()>,
-    running: JoinHandle<Result<(), ClientError>>,
-}
-
-impl ChatWorker {
-    pub(super) fn start(client: &Client) -> Self {
-        let effects = Effects::default();
-        let counted = Arc::clone(&effects);
-        let worker = Worker::new(client.clone()).concurrency(4);
-        let worker = worker
-            .session(CAPABILITY, move |job, message| chat(job, message, Arc::clone(&counted)));
-
-        let (stop, stopped) = oneshot::channel();
-        let running = tokio::spawn(worker.run_until(async { _ = stopped.await }));
-        Self { effects, stop, running }
-    }
-
-    /// Stops the worker, and checks that no step has run twice.
-    pub(super) async fn stop(self) {
-        drop(self.stop);
-        self.running.await.expect("the worker ends").expect("the worker has not failed");
-
-        let mut repeated = self.effects.lock();
-        repeated.retain(|_step, runs| *runs > 1);
-        assert!(repeated.is_empty(), "{repeated:?}");
-    }
-}
-
 /// A session with a completed turn, a suspended one, and a message that waits behind it.
 pub(super) struct Conversation {
     name: String,
@@ -82,7 +27,7 @@ pub(super) struct Conversation {
 }
 
 impl Conversation {
-    /// Fails if a message is not acknowledged. It needs a [`ChatWorker`].
+    /// Fails if a message is not acknowledged. It needs a `ReleasedWorker`.
     pub(super) async fn begin(client: &Client, name: String) -> Result<Self, ClientError> {
         let session = client.session(CAPABILITY, &name);
         let mut turns = Vec::new();
@@ -104,7 +49,7 @@ impl Conversation {
         turn.is_ok_and(|turn| turn.waiting.is_some_and(|waiting| waiting.on == [SIGNAL]))
     }
 
-    /// Lets the session go on, and checks its state and its events. It needs a [`ChatWorker`].
+    /// Lets the session go on, and checks its state and its events. It needs a `ReleasedWorker`.
     pub(super) async fn verify(&self, client: &Client) {
         let name = &self.name;
         let session = client.session(CAPABILITY, name);

@@ -12,7 +12,7 @@ const VERIFY: &str = "bft verify --genesis DIR/genesis.toml";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn council_resumes_from_released_directories_and_certificates_verify() {
-    let mut fixture = Fixture::unpack("v1/council.tar.gz", 4);
+    let Some(mut fixture) = Fixture::unpack_at_its_date("v1/council.tar.gz", 4) else { return };
     let council = fixture.responses()["/v1/council"]["council"].clone();
     for (epoch, height, value, key) in [(0, 1, "1200", "first"), (1, 3, "1300", "second")] {
         let verified = fixture.run(&format!("{VERIFY} DIR/epoch-{epoch}.cert --chain DIR/chain"));
@@ -44,4 +44,5 @@ async fn council_resumes_from_released_directories_and_certificates_verify() {
     let proof = client.decision_proof(new.height).await.expect("the new decision");
     fs::write(fixture.file("new.cert"), proof).expect("writable");
     assert_eq!(fixture.run(&format!("{VERIFY} DIR/new.cert --chain DIR/chain"))["epoch"], 1);
+    fixture.raise_and_verify().await;
 }

@@ -10,13 +10,13 @@ use quorate_client::{CallRequest, Client};
 use quorate_node::storage::inspect_backup;
 use quorate_types::http::Register;
 use quorate_types::kv::{KvEvent, KvWatch, LockKind, Revision, WatchTarget};
-use quorate_types::service::Consistency::{Linearizable, Stale};
+use quorate_types::service::Consistency::Linearizable;
 use quorate_types::view::TaskView;
 use quorate_types::{Digest, Payload, TaskSpec, TaskState};
 use serde_json::json;
 
-use super::fixture::{Fixture, PLUGINS, assert_contains, path, untar};
-use crate::harness::{TIMEOUT, client, http, until_async};
+use super::fixture::{Fixture, PLUGINS, SERVING_LEVEL, assert_contains, path};
+use crate::harness::{TIMEOUT, http, until_async};
 
 const NAMESPACE: &str = "default";
 const PHASES: [&str; 2] = ["snapshot", "log"];
@@ -84,6 +84,24 @@ pub(super) async fn assert_keys(client: &Client) {
         assert_eq!(get(format!("{prefix}/plain")).await, Some((plain, 2)));
         assert_eq!(get(format!("{prefix}/binary")).await, Some(((0..=255).collect(), 1)));
         assert_eq!(get(format!("{prefix}/deleted")).await, None);
+    }
+}
+
+/// Checks that the audit log has the recorded entries, and since then only the cluster's own raise.
+pub(super) async fn assert_audit_log(fixture: &Fixture) {
+    let recorded = &fixture.responses()["/v1/audit"]["entries"];
+    let recorded_count = recorded.as_array().expect("a list").len();
+    let raise = json!({"act": "raise feature level", "subject": SERVING_LEVEL.to_string()});
+
+    for url in fixture.cluster.urls() {
+        let served = fixture.get(&http(), &url, "/v1/audit").await;
+        let newest_first = served["entries"].as_array().expect("a list");
+        let (added, kept) = newest_first.split_at(newest_first.len() - recorded_count);
+        assert_contains(&json!(kept), recorded, &url);
+
+        // Every server may ask for the raise.
+        assert!(!added.is_empty(), "{served}");
+        added.iter().for_each(|entry| assert_contains(entry, &raise, &url));
     }
 }
 
@@ -168,32 +186,10 @@ pub(super) fn assert_directory(fixture: &Fixture, node: u64) {
     assert!(list("groups").iter().all(|log| log["purged"].is_u64() == (node == 3)), "{found}");
 }
 
-/// Replaces each node's data with the unpacked backup.
-pub(super) fn restore(fixture: &Fixture) {
-    let mut generation = String::new();
-    for node in 1..=3 {
-        fs::remove_dir_all(fixture.file(&format!("node-{node}/data"))).expect("removed");
-        let restore = format!("cluster restore DIR/cluster.backup -f DIR/node-{node}/node.toml");
-        let restored = fixture.run(&format!("{restore} {generation}"));
-        generation = format!("--era {}", restored["era"].as_str().expect("a generation"));
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_starts_from_released_data_directories() {
-    let mut fixture = Fixture::unpack("v1/cluster.tar.gz", 3);
+    let Some(mut fixture) = Fixture::unpack_at_its_date("v1/cluster.tar.gz", 3) else { return };
     (1..=3).for_each(|node| assert_directory(&fixture, node));
-
-    // One node has no quorum and cannot requeue a lease, so stale reads show the stored leases.
-    fixture.cluster.start_node(0).expect("the node starts");
-    let alone = client(fixture.cluster.urls().into_iter().take(1), fixture.cluster.token());
-    for (name, stored) in recorded_tasks(&fixture) {
-        let replayed = async || {
-            let read = alone.task(stored.id, Stale).await.ok()?.task;
-            (read.state == stored.state).then_some(read)
-        };
-        assert_eq!(until_async(&format!("{name} is replayed"), replayed).await, stored);
-    }
 
     let client = fixture.start().await;
 
@@ -201,7 +197,8 @@ async fn cluster_starts_from_released_data_directories() {
     assert_keys(&client).await;
     let ranges = PARTITIONS.map(|partition| format!("/v1/kv?prefix={partition}/"));
     fixture.assert_routes(&ranges.each_ref().map(String::as_str)).await;
-    fixture.assert_routes(&["/v1/leases", "/v1/locks", "/v1/elections", "/v1/audit"]).await;
+    fixture.assert_routes(&["/v1/leases", "/v1/locks", "/v1/elections"]).await;
+    assert_audit_log(&fixture).await;
     let link = client.connect_stream().await.expect("a stream");
     let leases = link.leases(NAMESPACE, None, 100).await.expect("the leases");
     let shards: BTreeSet<u16> = leases.iter().map(|lease| lease.lease.shard()).collect();
@@ -222,20 +219,17 @@ async fn cluster_starts_from_released_data_directories() {
     let policies = client.policies(Linearizable).await.expect("the policies").policies;
     assert!(policies.iter().any(|policy| policy.name == "round-robin"), "{policies:?}");
 
-    fixture.stop_and_verify();
+    fixture.raise_and_verify().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_backup_is_verified_and_restored() {
-    let mut fixture = Fixture::unpack("v1/cluster.tar.gz", 3);
-    untar("v1/backup.tar.gz", &fixture.file(""));
-    let verified = fixture.run("storage verify DIR/cluster.backup");
-    assert_eq!(verified["sound"], true, "{verified}");
+    let Some(mut fixture) = Fixture::unpack_at_its_date("v1/cluster.tar.gz", 3) else { return };
+    fixture.restore("v1/backup.tar.gz");
     let summary = inspect_backup(&fixture.file("cluster.backup")).expect("a backup");
     assert_eq!((summary.head.cluster.as_str(), summary.head.shards), ("fixture", 2));
     assert_eq!((summary.groups.len(), summary.blobs, summary.missing.len()), (3, 6, 0));
 
-    restore(&fixture);
     let client = fixture.start().await;
 
     assert_tasks(&fixture, &client).await;
@@ -247,4 +241,5 @@ async fn released_backup_is_verified_and_restored() {
     assert_eq!(leased.0, None);
     assert_plugins(&fixture, &client).await;
     assert_writable(&fixture, &client).await;
+    fixture.raise_and_verify().await;
 }

@@ -19,5 +19,5 @@ async fn deferred_tasks_and_schedules_open_as_recorded() {
     for cron in ["@every 90m", "0 22-2 * * Friday-Monday"] {
         assert_eq!(schedules.matches(cron).count(), 2, "{schedules}");
     }
-    fixture.stop_and_verify();
+    fixture.raise_and_verify().await;
 }

@@ -3,8 +3,8 @@
 
 use serde_json::{Value, json};
 
-use super::data::{assert_keys, restore};
-use super::fixture::{Fixture, untar};
+use super::data::assert_keys;
+use super::fixture::Fixture;
 use super::recovery::{PHASES, assert_stored_state};
 use crate::harness::{http, until};
 
@@ -35,7 +35,7 @@ pub(super) async fn assert_additions(fixture: &Fixture) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_starts_from_level_14_data_directories() {
-    let mut fixture = Fixture::unpack("v3/cluster.tar.gz", 3);
+    let Some(mut fixture) = Fixture::unpack_at_its_date("v3/cluster.tar.gz", 3) else { return };
     let client = fixture.start().await;
     assert_stored_state(&fixture).await;
     assert_keys(&client).await;
@@ -43,17 +43,16 @@ async fn cluster_starts_from_level_14_data_directories() {
     fixture.assert_routes(&["/v1/cluster/invitations"]).await;
     let members = fixture.run("member ls");
     assert_eq!([3, 4].map(|at| members["members"][at]["role"].clone()), ["worker"; 2]);
-    fixture.stop_and_verify();
+    fixture.raise_and_verify().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn level_14_backup_is_verified_and_restored() {
-    let mut fixture = Fixture::unpack("v3/cluster.tar.gz", 3);
-    untar("v3/backup.tar.gz", &fixture.file(""));
-    assert_eq!(fixture.run("storage verify DIR/cluster.backup")["sound"], true);
-    restore(&fixture);
+    let Some(mut fixture) = Fixture::unpack_at_its_date("v3/cluster.tar.gz", 3) else { return };
+    fixture.restore("v3/backup.tar.gz");
     let client = fixture.start().await;
     assert_stored_state(&fixture).await;
     assert_keys(&client).await;
     assert_additions(&fixture).await;
+    fixture.raise_and_verify().await;
 }

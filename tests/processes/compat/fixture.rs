@@ -10,13 +10,24 @@ use std::time::{Duration, Instant};
 
 use quorate_cli::local::{LocalCluster, LocalClusterSpec};
 use quorate_client::Client;
+use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_node::NodeConfig;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::faults::clocks::{FakeClock, now};
 use crate::harness::{
-    QUORATE, TIMEOUT, client, cluster_spec, create_cluster_of, http, quorate, until_async,
+    QUORATE, TIMEOUT, client, cluster_spec, create_cluster_with_own_caches, http, quorate,
+    share_compile_cache, until_async,
 };
+use crate::mounts::need;
+
+/// The feature level of release 0.1.0, to which an older cluster raises itself.
+pub(super) const SERVING_LEVEL: u32 = 27;
+
+/// Two minutes into 2112, in Unix seconds. The archives that do not record their end were complete
+/// by then.
+const DEFAULT_END: i64 = 4_481_049_720;
 
 /// Next to the peer port in the fixtures' config files.
 const LOCK_PORT: u16 = 17430;
@@ -34,6 +45,10 @@ pub(super) struct Fixture {
     pub(super) cluster: LocalCluster,
     _addresses: TcpListener,
     dir: TempDir,
+    /// The files from which the nodes read a fake clock.
+    clocks: Option<TempDir>,
+    /// How far the nodes' clocks are ahead of this machine's, in seconds.
+    pub(super) clock_offset: i64,
 }
 
 impl Fixture {
@@ -42,8 +57,25 @@ impl Fixture {
         Self::unpack_for(archive, nodes, Path::new(QUORATE))
     }
 
-    /// Like [`Self::unpack`], with a wrapper that starts the nodes.
-    pub(super) fn unpack_for(archive: &str, nodes: u8, program: &Path) -> Self {
+    /// Like [`Self::unpack`], for nodes whose clocks continue from just after the archive was written.
+    /// Returns `None` if libfaketime is missing.
+    pub(super) fn unpack_at_its_date(archive: &str, nodes: u8) -> Option<Self> {
+        let clocks = tempfile::tempdir().expect("a directory");
+        let clock = need("libfaketime", FakeClock::new(clocks.path(), QUORATE))?;
+        let mut fixture = Self::unpack_for(archive, nodes, &clock.program);
+
+        let ended = fixture.responses().get("ended").and_then(Value::as_i64).unwrap_or(DEFAULT_END);
+        let today = i64::try_from(now().as_millis() / 1_000).expect("a time");
+        fixture.clock_offset = ended + 10 - today;
+        for node in 1..=nodes {
+            clock.set(node.into(), fixture.clock_offset);
+        }
+
+        fixture.clocks = Some(clocks);
+        Some(fixture)
+    }
+
+    fn unpack_for(archive: &str, nodes: u8, program: &Path) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         untar(archive, dir.path());
         let config = NodeConfig::read(&dir.path().join("node-1/node.toml")).expect("a config file");
@@ -60,15 +92,16 @@ impl Fixture {
             signed: !config.plugins.unsigned,
             ..cluster_spec(dir.path(), nodes)
         };
-        let cluster = create_cluster_of(program, &spec);
-        Self { cluster, _addresses: addresses, dir }
+        let cluster = create_cluster_with_own_caches(program, &spec);
+        share_compile_cache(dir.path());
+        Self { cluster, _addresses: addresses, dir, clocks: None, clock_offset: 0 }
     }
 
     pub(super) fn file(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// Starts the nodes that do not run yet.
+    /// Starts the nodes that do not run yet. Once ready, they must be at exactly [`SERVING_LEVEL`].
     pub(super) async fn start(&mut self) -> Client {
         for node in 0..self.cluster.urls().len() {
             if self.cluster.pid(node).is_none() {
@@ -76,7 +109,27 @@ impl Fixture {
             }
         }
         self.cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
-        client(self.cluster.urls(), self.cluster.token())
+
+        let client = client(self.cluster.urls(), self.cluster.token());
+        let servers = self.cluster.servers();
+        assert_eq!(feature_levels(&client, servers).await, vec![SERVING_LEVEL; servers]);
+        client
+    }
+
+    /// Verifies a backup of this cluster, and replaces each node's data with it.
+    pub(super) fn restore(&self, archive: &str) {
+        untar(archive, self.dir.path());
+        let verified = self.run("storage verify DIR/cluster.backup");
+        assert_eq!(verified["sound"], true, "{verified}");
+
+        let mut flag = String::new();
+        for node in 1..=self.cluster.servers() {
+            fs::remove_dir_all(self.file(&format!("node-{node}/data"))).expect("removed");
+            let restore =
+                format!("cluster restore DIR/cluster.backup -f DIR/node-{node}/node.toml");
+            let restored = self.run(&format!("{restore} {flag}"));
+            flag = format!("--generation {}", restored["era"].as_str().expect("a generation"));
+        }
     }
 
     /// Runs a command that must succeed, and parses its JSON output. `DIR` is the directory.
@@ -86,8 +139,11 @@ impl Fixture {
         run_json(&command, &self.cluster.urls(), self.cluster.token())
     }
 
-    /// Stops the nodes, and verifies their data directories.
-    pub(super) fn stop_and_verify(&mut self) {
+    /// Raises the cluster to the newest feature level, stops it, and verifies its data directories.
+    pub(super) async fn raise_and_verify(&mut self) {
+        let client = client(self.cluster.urls(), self.cluster.token());
+        raise_to_newest(&client, self.cluster.servers()).await;
+
         self.cluster.stop(TIMEOUT);
         for node in 1..=self.cluster.servers() {
             self.run(&format!("storage verify DIR/node-{node}/data"));
@@ -124,6 +180,26 @@ impl Fixture {
             self.assert_served(&http, route, &responses[*route]).await;
         }
     }
+}
+
+/// The feature level that each node has applied, once this many nodes answer.
+pub(super) async fn feature_levels(client: &Client, nodes: usize) -> Vec<u32> {
+    let answers = async || client.cluster().await.ok().filter(|views| views.len() == nodes);
+    let views = until_async("every node answers", answers).await;
+    views.iter().map(|view| view.feature_level).collect()
+}
+
+/// Raises the feature level as an operator does, and waits until every node has applied it.
+pub(super) async fn raise_to_newest(client: &Client, nodes: usize) {
+    // A server that is slow to report its level blocks a raise.
+    let raise = async || client.raise_feature_level(None).await.ok();
+    until_async("the feature level is raised", raise).await;
+
+    let is_applied = async || {
+        let levels = feature_levels(client, nodes).await;
+        levels.iter().all(|level| *level == FEATURE_LEVEL_SUPPORTED).then_some(())
+    };
+    until_async("every node is at the newest feature level", is_applied).await;
 }
 
 /// Removes timestamps at any depth. The fixtures were written in 2112, and timestamps move when the

@@ -4,13 +4,11 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_client::{CallRequest, Client, ClientError, Job, JobError, Worker};
+use quorate_client::{CallRequest, Client, ClientError};
 use quorate_types::deployment::{DeploymentName, DeploymentSpec, Replicas};
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::{Digest, Payload, TaskId, TaskSpec, TaskState};
-use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 
 use super::fixture;
 use crate::harness::{TIMEOUT, finished, read_task, until_async};
@@ -41,40 +39,6 @@ async fn assert_blob(client: &Client, digest: Digest, expected: &[u8], what: &st
     assert!(read == expected, "the {what} has changed");
 }
 
-/// Answers with another large value.
-async fn shout(job: Job) -> Result<Vec<u8>, JobError> {
-    Ok(job.data.to_ascii_uppercase())
-}
-
-/// Records a large step and suspends. The result needs both the input and the recorded step.
-async fn hold(job: Job) -> Result<Vec<u8>, JobError> {
-    let input = job.text()?.to_owned();
-    let step: String = job.step("swap", || async { Ok(input.replace("input", "steps")) }).await?;
-    job.signal(SIGNAL).await?;
-    Ok([input, step].concat().into_bytes())
-}
-
-/// The external worker that runs the tasks of every [`Record`].
-pub(super) struct LargeWorker {
-    stop: oneshot::Sender<()>,
-    running: JoinHandle<Result<(), ClientError>>,
-}
-
-impl LargeWorker {
-    pub(super) fn start(client: &Client) -> Self {
-        let worker = Worker::new(client.clone()).concurrency(4);
-        let worker = worker.task("shout", shout).task("hold", hold);
-        let (stop, stopped) = oneshot::channel();
-        let running = tokio::spawn(worker.run_until(async { _ = stopped.await }));
-        Self { stop, running }
-    }
-
-    pub(super) async fn stop(self) {
-        drop(self.stop);
-        self.running.await.expect("the worker ends").expect("the worker has not failed");
-    }
-}
-
 /// Five acknowledged blobs: one that a key names, the input and the result of a completed task, and
 /// the input and a step of a suspended workflow.
 pub(super) struct Record {
@@ -84,7 +48,7 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// Fails if a write is not acknowledged. It needs a [`LargeWorker`].
+    /// Fails if a write is not acknowledged. It needs a `ReleasedWorker`.
     pub(super) async fn write(client: &Client, name: String) -> Result<Self, ClientError> {
         let stored = client.put_blob(content("file", &name).into()).await?;
         let digest = stored.sha256.to_string();
@@ -138,7 +102,7 @@ impl Record {
         ])
     }
 
-    /// Reads every value back, and runs the workflow to its end. It needs a [`LargeWorker`].
+    /// Reads every value back, and runs the workflow to its end. It needs a `ReleasedWorker`.
     pub(super) async fn verify(&self, client: &Client) {
         let name = &self.name;
         let link = client.connect_stream().await.expect("a stream");

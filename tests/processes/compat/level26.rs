@@ -9,9 +9,7 @@ use reqwest::Method;
 use serde_json::json;
 
 use super::api::{Api, assert_recorded_responses, parse, send, succeed, text, texts};
-use super::clock::unpack;
-use super::data::restore;
-use super::fixture::{Fixture, assert_contains, untar};
+use super::fixture::{Fixture, assert_contains};
 use super::recovery::PHASES;
 use crate::harness::{assert_mentions, metric, until_async};
 
@@ -66,7 +64,7 @@ async fn assert_blobs(api: &Api, phase: &str) {
 }
 
 /// Runs the suspended turn and the queued one, under the namespace's own balancer.
-async fn assert_session_continues(api: &Api, phase: &str) {
+pub(super) async fn assert_session_continues(api: &Api, phase: &str) {
     let worker = json!({"namespace": phase, "name": "new", "capabilities": ["chat"], "slots": 1});
     let worker = api.post("/v1/agents", worker).await;
     api.post(&format!("{SESSION}/signal?namespace={phase}"), json!({"name": "approval"})).await;
@@ -109,7 +107,7 @@ async fn assert_session_continues(api: &Api, phase: &str) {
 }
 
 /// The step `slow` was written after `fast`, but stays because it began earlier.
-async fn assert_retry_from_step(api: &Api, phase: &str) {
+pub(super) async fn assert_retry_from_step(api: &Api, phase: &str) {
     let page = &api.recorded[&format!("/v1/tasks?namespace={phase}&capability=flow")];
     let task = format!("/v1/tasks/{}", text(&page["tasks"][0]["id"]));
     succeed(api.request(Method::POST, &format!("{task}/retry?from=fast"))).await;
@@ -161,7 +159,7 @@ async fn assert_opens_and_continues(fixture: &mut Fixture) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_starts_from_level_26_data_directories() {
-    let Some((_clocks, mut fixture, _seconds)) = unpack(ARCHIVE) else { return };
+    let Some(mut fixture) = Fixture::unpack_at_its_date(ARCHIVE, 3) else { return };
     let uploads = fs::read_dir(fixture.file("node-1/data/uploads")).expect("a folder");
     let ages_file = uploads
         .flatten()
@@ -180,22 +178,20 @@ async fn cluster_starts_from_level_26_data_directories() {
         (!ages_file.exists()).then_some(())
     };
     until_async("an upload resets the saved age", removed).await;
-    fixture.stop_and_verify();
+    fixture.raise_and_verify().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn level_26_backup_is_verified_and_restored() {
-    let Some((_clocks, mut fixture, _seconds)) = unpack(ARCHIVE) else { return };
-    untar("v14/level26-backup.tar.gz", &fixture.file(""));
-    assert_eq!(fixture.run("storage verify DIR/cluster.backup")["sound"], true);
-
-    restore(&fixture);
+    let Some(mut fixture) = Fixture::unpack_at_its_date(ARCHIVE, 3) else { return };
+    fixture.restore("v14/level26-backup.tar.gz");
     assert_opens_and_continues(&mut fixture).await;
+    fixture.raise_and_verify().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn level_26_sessions_move_to_disk_by_themselves() {
-    let Some((_clocks, mut fixture, _seconds)) = unpack(ARCHIVE) else { return };
+    let Some(mut fixture) = Fixture::unpack_at_its_date(ARCHIVE, 3) else { return };
     for node in 1..=3 {
         let file = fixture.file(&format!("node-{node}/node.toml"));
         let config = fs::read_to_string(&file).expect("a config");
@@ -203,8 +199,6 @@ async fn level_26_sessions_move_to_disk_by_themselves() {
         fs::write(file, config).expect("writable");
     }
     let client = fixture.start().await;
-    let raise = async || client.raise_feature_level(None).await.ok();
-    until_async("the feature level is raised", raise).await;
 
     let on_disk = async || metric(&client, "quorate_session_disk_bytes").await.filter(|it| *it > 0);
     until_async("cold sessions", on_disk).await;
@@ -212,5 +206,5 @@ async fn level_26_sessions_move_to_disk_by_themselves() {
     for phase in PHASES {
         assert_session_continues(&api, phase).await;
     }
-    fixture.stop_and_verify();
+    fixture.raise_and_verify().await;
 }

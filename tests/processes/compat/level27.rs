@@ -7,9 +7,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::api::{Api, assert_recorded_responses, parse, send, succeed, text, texts};
-use super::clock::unpack;
-use super::data::restore;
-use super::fixture::{Fixture, assert_contains, untar};
+use super::fixture::{Fixture, assert_contains};
 use super::recovery::PHASES;
 use crate::harness::{metric, until_async};
 
@@ -292,18 +290,16 @@ async fn assert_opens_and_continues(fixture: &mut Fixture) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_starts_from_level_27_data_directories() {
-    let Some((_clocks, mut fixture, _seconds)) = unpack(ARCHIVE) else { return };
+    let Some(mut fixture) = Fixture::unpack_at_its_date(ARCHIVE, 3) else { return };
 
     assert_opens_and_continues(&mut fixture).await;
-    fixture.stop_and_verify();
+    fixture.raise_and_verify().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn level_27_backup_is_verified_and_restored() {
-    let Some((_clocks, mut fixture, _seconds)) = unpack(ARCHIVE) else { return };
-    untar("v15/level27-backup.tar.gz", &fixture.file(""));
-    assert_eq!(fixture.run("storage verify DIR/cluster.backup")["sound"], true);
-
-    restore(&fixture);
+    let Some(mut fixture) = Fixture::unpack_at_its_date(ARCHIVE, 3) else { return };
+    fixture.restore("v15/level27-backup.tar.gz");
     assert_opens_and_continues(&mut fixture).await;
+    fixture.raise_and_verify().await;
 }

@@ -1,4 +1,4 @@
-//! The current code opens what the released version wrote. See `tests/fixtures/README.md`.
+//! The current code opens what every release wrote. See `tests/fixtures/README.md`.
 
 #[path = "../../fixtures/samples.rs"]
 mod samples;
@@ -14,6 +14,7 @@ mod council;
 mod data;
 mod deferrals;
 mod deployments;
+mod digests;
 mod fixture;
 mod large_values;
 mod level26;
@@ -22,10 +23,12 @@ mod plugins;
 mod queues;
 mod quotas;
 mod recovery;
+mod released_worker;
 mod restrictions;
 mod rolling_upgrade;
 mod rotation;
 mod secrets;
 mod stream;
 mod templates;
+mod unraised;
 mod workflows;

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use quorate_client::Client;
 use serde_json::json;
 
-use super::data::{assert_keys, restore};
+use super::data::assert_keys;
 use super::deployments::assert_additions;
-use super::fixture::{Fixture, untar};
+use super::fixture::Fixture;
 use super::recovery::{PHASES, assert_stored_state};
 use crate::harness::{http, until};
 
@@ -45,22 +45,21 @@ async fn assert_queues(fixture: &Fixture, client: &Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_starts_from_level_16_data_directories() {
-    let mut fixture = Fixture::unpack("v4/cluster.tar.gz", 3);
+    let Some(mut fixture) = Fixture::unpack_at_its_date("v4/cluster.tar.gz", 3) else { return };
     let client = fixture.start().await;
     assert_stored_state(&fixture).await;
     assert_keys(&client).await;
     assert_additions(&fixture).await;
     assert_queues(&fixture, &client).await;
-    fixture.stop_and_verify();
+    fixture.raise_and_verify().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn level_16_backup_is_verified_and_restored() {
-    let mut fixture = Fixture::unpack("v4/cluster.tar.gz", 3);
-    untar("v4/backup.tar.gz", &fixture.file(""));
-    assert_eq!(fixture.run("storage verify DIR/cluster.backup")["sound"], true);
-    restore(&fixture);
+    let Some(mut fixture) = Fixture::unpack_at_its_date("v4/cluster.tar.gz", 3) else { return };
+    fixture.restore("v4/backup.tar.gz");
     let client = fixture.start().await;
     assert_stored_state(&fixture).await;
     assert_queues(&fixture, &client).await;
+    fixture.raise_and_verify().await;
 }

@@ -19,5 +19,8 @@ async fn quotas_open_as_recorded_and_still_hold_tasks_back() {
         }
     }
     assert_eq!(held, 2, "one in the snapshot, and one in the log");
-    fixture.stop_and_verify();
+
+    let diagnosis = fixture.get(&http, &url, "/v1/cluster/diagnosis?quick=true").await;
+    assert_mentions(&diagnosis["findings"].to_string(), &["quota-uneven", "use a multiple of 2"]);
+    fixture.raise_and_verify().await;
 }

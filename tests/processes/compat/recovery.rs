@@ -3,8 +3,8 @@
 
 use serde_json::{Value, json};
 
-use super::data::{assert_directory, assert_keys, restore};
-use super::fixture::{Fixture, untar};
+use super::data::{assert_audit_log, assert_directory, assert_keys};
+use super::fixture::Fixture;
 use crate::harness::http;
 
 pub(super) const PHASES: [&str; 2] = ["snapshot", "log"];
@@ -58,23 +58,23 @@ pub(super) async fn assert_stored_state(fixture: &Fixture) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_starts_from_level_11_data_directories() {
-    let mut fixture = Fixture::unpack("v2/cluster.tar.gz", 3);
+    let Some(mut fixture) = Fixture::unpack_at_its_date("v2/cluster.tar.gz", 3) else { return };
     (1..=3).for_each(|node| assert_directory(&fixture, node));
     let client = fixture.start().await;
     assert_stored_state(&fixture).await;
     assert_keys(&client).await;
-    fixture.assert_routes(&["/v1/leases", "/v1/locks", "/v1/elections", "/v1/audit"]).await;
+    fixture.assert_routes(&["/v1/leases", "/v1/locks", "/v1/elections"]).await;
+    assert_audit_log(&fixture).await;
     assert_eq!(fixture.run("task retry --state dead-letter")["count"], 8);
-    fixture.stop_and_verify();
+    fixture.raise_and_verify().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn level_11_backup_is_verified_and_restored() {
-    let mut fixture = Fixture::unpack("v2/cluster.tar.gz", 3);
-    untar("v2/backup.tar.gz", &fixture.file(""));
-    assert_eq!(fixture.run("storage verify DIR/cluster.backup")["sound"], true);
-    restore(&fixture);
+    let Some(mut fixture) = Fixture::unpack_at_its_date("v2/cluster.tar.gz", 3) else { return };
+    fixture.restore("v2/backup.tar.gz");
     let client = fixture.start().await;
     assert_stored_state(&fixture).await;
     assert_keys(&client).await;
+    fixture.raise_and_verify().await;
 }

@@ -25,5 +25,5 @@ async fn restrictions_and_audited_nodes_open_as_recorded() {
     let served = client.audit_details(100).await.expect("the audit log");
     let served: Vec<_> = served.iter().map(|it| serde_json::to_value(it).expect("JSON")).collect();
     assert!(nodes(recorded).len() >= 10 && nodes(&served) == nodes(recorded), "{served:?}");
-    fixture.stop_and_verify();
+    fixture.raise_and_verify().await;
 }

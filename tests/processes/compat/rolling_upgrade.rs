@@ -1,5 +1,7 @@
 //! Replaces the released binary with the current one, node by node.
 
+mod host_journals;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,25 +10,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use quorate_cli::local::{LocalCluster, LocalClusterSpec};
 use quorate_client::{CallRequest, Client, ClientOptions, GraphTask};
 use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_types::http::Register;
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::{Digest, GroupId, NodeId, Payload, TaskId, TaskSpec, TaskState, Token};
 
-use super::conversations::{ChatWorker, Conversation};
-use super::large_values::{LargeWorker, Plugin, Record};
+use super::conversations::Conversation;
+use super::fixture::{Fixture, SERVING_LEVEL, feature_levels, raise_to_newest};
+use super::large_values::{Plugin, Record};
+use super::released_worker::ReleasedWorker;
 use crate::cluster::tls::{self, ENVOY, START, assert_p256, handshake};
 use crate::harness::{
     Program, QUORATE, TIMEOUT, advances, agent, client, cluster_spec,
-    create_cluster_with_own_caches, scale, until, until_async,
+    create_cluster_with_own_caches, released_binary, scale, until, until_async,
 };
 use crate::lan::Lan;
 use crate::manual::{Host, Running};
 
 const NAMESPACE: &str = "default";
-/// The feature level of the release that `.ci/soak` names.
-const RELEASED_LEVEL: u32 = 26;
 /// The pause after a failed request.
 const BACKOFF: Duration = Duration::from_millis(20);
 /// The pause after each record of large values, which bounds the disk space of a slow run.
@@ -190,33 +193,27 @@ async fn assert_progress(state: &str, loads: &[Arc<Load>]) {
     eprintln!("{state}: every load advanced in {:.1?}", started.elapsed());
 }
 
-fn released_binary() -> String {
-    std::env::var("QUORATE_RELEASED_BINARY")
-        .expect("set QUORATE_RELEASED_BINARY to the path of the released `quorate`")
-}
-
-/// Waits until three nodes use the highest feature level that they support, and returns it.
-async fn settled_level(client: &Client) -> u32 {
-    let settled = async || {
-        let nodes = client.cluster().await.ok().filter(|nodes| nodes.len() == 3)?;
-        let level = nodes[0].knows_level;
-        nodes.iter().all(|node| node.feature_level == level).then_some(level)
-    };
-    until_async("every node is at the highest feature level", settled).await
-}
-
-/// The raise succeeds without effect if the current binary adds no level to the release.
+/// Raises the level of three upgraded nodes.
 async fn raise_level(client: &Client) {
-    let all_nodes = async || client.cluster().await.ok().filter(|nodes| nodes.len() == 3);
-    for node in until_async("every node answers", all_nodes).await {
-        assert_eq!(node.knows_level, FEATURE_LEVEL_SUPPORTED, "every node is upgraded");
-        // A restarted node reports a lower level until it has replayed its log.
-        assert!(node.feature_level <= RELEASED_LEVEL, "an upgrade alone must not raise the level");
-    }
+    let levels = feature_levels(client, 3).await;
+    assert_eq!(levels, [SERVING_LEVEL; 3], "an upgrade alone must not raise the level");
+    raise_to_newest(client, 3).await;
+}
 
-    let raise = async || client.raise_feature_level(None).await.ok();
-    until_async("the feature level is raised", raise).await;
-    assert_eq!(settled_level(client).await, FEATURE_LEVEL_SUPPORTED);
+/// Starts a node of the cluster in `dir`, by its index.
+fn start(binary: &str, dir: &Path, node: usize) -> Program {
+    let folder = dir.join(format!("node-{}", node + 1));
+    let config = folder.join("node.toml").display().to_string();
+    Program::start_program(binary, &["node", "run", "-f", &config], folder.join("log.jsonl"), &[])
+}
+
+/// Stops a released node, and starts the current binary on its data.
+async fn upgrade_node(cluster: &mut LocalCluster, node: usize, process: &mut Program) {
+    process.signal("TERM");
+    assert!(process.end().success(), "node {} shuts down cleanly", node + 1);
+
+    *process = start(QUORATE, cluster.dir(), node);
+    cluster.wait_ready(node, TIMEOUT).await.expect("the upgraded node is ready");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -225,16 +222,9 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
     let released = released_binary();
     let dir = tempfile::tempdir().expect("a directory");
     let agents = (1..=3).map(|node| vec![agent(&format!("echo-{node}"), "dev-echo", 4)]).collect();
-    let spec =
-        quorate_cli::local::LocalClusterSpec { shards: 2, agents, ..cluster_spec(dir.path(), 3) };
+    let spec = LocalClusterSpec { shards: 2, agents, ..cluster_spec(dir.path(), 3) };
     let mut cluster = create_cluster_with_own_caches(QUORATE.as_ref(), &spec);
-    let start = |binary: &str, node: usize| {
-        let folder = dir.path().join(format!("node-{}", node + 1));
-        let config = folder.join("node.toml").display().to_string();
-        let log = folder.join("log.jsonl");
-        Program::start_program(binary, &["node", "run", "-f", &config], log, &[])
-    };
-    let mut nodes: Vec<Program> = (0..3).map(|node| start(&released, node)).collect();
+    let mut nodes: Vec<Program> = (0..3).map(|node| start(&released, dir.path(), node)).collect();
     cluster.wait_all_ready(TIMEOUT).await.expect("the released nodes are ready");
     let (urls, token) = (cluster.urls(), cluster.token().to_owned());
     let run = |binary: &str, command: &str| {
@@ -248,11 +238,14 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
     };
     run(&released, "policy apply load-aware --soak 0");
     let at_any_node = client(urls.clone(), &token);
-    let released_level = settled_level(&at_any_node).await;
-    assert_eq!(released_level, RELEASED_LEVEL, "{released} is not the latest release");
+    // A new cluster of the release stays at its first level if it loses its first leader.
+    until_async("the released nodes are at their highest level", async || {
+        at_any_node.raise_feature_level(None).await.ok()?;
+        (feature_levels(&at_any_node, 3).await == [SERVING_LEVEL; 3]).then_some(())
+    })
+    .await;
     let plugin = Plugin::deploy(&at_any_node).await;
-    let large_worker = LargeWorker::start(&at_any_node);
-    let chat_worker = ChatWorker::start(&at_any_node);
+    let released_worker = ReleasedWorker::start(&released, &urls, None, &token);
 
     let loads: Vec<Arc<Load>> = (0..3).map(|_node| Arc::default()).collect();
     let stop_workers = Arc::new(AtomicBool::new(false));
@@ -272,10 +265,7 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
 
     let client = at_any_node;
     for (node, process) in nodes.iter_mut().enumerate() {
-        process.signal("TERM");
-        assert!(process.end().success(), "node {} shuts down cleanly", node + 1);
-        *process = start(QUORATE, node);
-        cluster.wait_ready(node, TIMEOUT).await.expect("the upgraded node is ready");
+        upgrade_node(&mut cluster, node, process).await;
         // In a mixed cluster, each binary leads every group once. Node 3 is upgraded last.
         for leader in [1, 3] {
             for group in 0..3 {
@@ -327,11 +317,10 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
     for record in &records {
         record.verify(&client).await;
     }
-    large_worker.stop().await;
     for conversation in &conversations {
         conversation.verify(&client).await;
     }
-    chat_worker.stop().await;
+    released_worker.stop().await;
     plugin.verify(&client).await;
 
     let converged = async || {
@@ -362,13 +351,34 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
     }
     let calls: u64 = loads.iter().map(|load| load.calls.load(Relaxed)).sum();
     eprintln!(
-        "level {released_level} to {FEATURE_LEVEL_SUPPORTED}: verified {} writes, {} tasks, \
+        "level {SERVING_LEVEL} to {FEATURE_LEVEL_SUPPORTED}: verified {} writes, {} tasks, \
          {calls} calls, {} records of large values and {} sessions",
         keys.len(),
         tasks.len(),
         records.len(),
         conversations.len()
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: upgrade"]
+async fn first_upgraded_node_raises_a_cluster_that_the_release_left_unraised() {
+    let released = released_binary();
+    let mut fixture = Fixture::unpack("v16/unraised26.tar.gz", 3);
+    let cluster = &mut fixture.cluster;
+    let mut nodes: Vec<Program> =
+        (0..3).map(|node| start(&released, cluster.dir(), node)).collect();
+    cluster.wait_all_ready(TIMEOUT).await.expect("the released nodes are ready");
+
+    let client = client(cluster.urls(), cluster.token());
+    assert_eq!(feature_levels(&client, 3).await, [26; 3]);
+
+    // Each upgraded node becomes ready while the later ones still run the release.
+    for (node, process) in nodes.iter_mut().enumerate() {
+        upgrade_node(cluster, node, process).await;
+    }
+    raise_level(&client).await;
+    fixture.assert_routes(&["/v1/kv?prefix=app/log/plain"]).await;
 }
 
 /// A server on loopback that `quorate node start` runs, with the same flags at every start.
@@ -488,7 +498,8 @@ async fn rolling_upgrade_copies_the_blobs_that_a_server_lacks() {
     })
     .await;
     let plugin = Plugin::deploy(&client).await;
-    let worker = LargeWorker::start(&client);
+    let worker =
+        ReleasedWorker::start(&released, &[first.url()], Some(&first.dir.join("ca.pem")), token);
     let mut records = Vec::new();
     let mut digests = BTreeSet::from([plugin.digest]);
     for number in 0..20 {
@@ -517,8 +528,8 @@ async fn rolling_upgrade_copies_the_blobs_that_a_server_lacks() {
         node.signal("TERM");
         assert!(node.end().success(), "{} shuts down cleanly", server.dir.display());
 
-        // The release copies every blob to a new voter. A cluster that grew at level 25 or lower
-        // lacks those copies, and the current binary must fetch them.
+        // The data of earlier releases has each blob on only two servers, so a server must fetch
+        // the blobs that it lacks.
         if server.dir != first.dir {
             server.remove_blobs(&digests);
         }
@@ -532,7 +543,8 @@ async fn rolling_upgrade_copies_the_blobs_that_a_server_lacks() {
     fs::remove_dir_all(&first.dir).expect("the first server's disk is lost");
 
     let client = second.client(&[second, third], token);
-    let worker = LargeWorker::start(&client);
+    let urls = [second.url(), third.url()];
+    let worker = ReleasedWorker::start(&released, &urls, Some(&second.dir.join("ca.pem")), token);
     for record in &records {
         record.verify(&client).await;
     }
@@ -555,7 +567,7 @@ fn mixed_cluster_issues_p256_certificates_under_the_same_ca() {
     for order in [[0, 1], [1, 0]] {
         let Some(lan) = Lan::new(2) else { return };
         let hosts = [0, 1].map(|index| Host::new(&lan, index));
-        let mut nodes = tls::start(&released, &hosts[0], &hosts[1]);
+        let mut nodes = tls::start(&released, "--role worker", &hosts[0], &hosts[1]);
         let [first, second] = order;
         upgrade(&hosts[first], &mut nodes[first]);
 

@@ -12,5 +12,5 @@ async fn stored_secrets_still_decrypt() {
     fixture.run(&deploy("probe", "--secret SNAPSHOT --secret LOG"));
     assert_eq!(variable(&client, "probe", "SNAPSHOT").await, "value-in-the-snapshot");
     assert_eq!(variable(&client, "probe", "LOG").await, "value-in-the-log");
-    fixture.stop_and_verify();
+    fixture.raise_and_verify().await;
 }

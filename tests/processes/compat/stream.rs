@@ -13,6 +13,7 @@ use quorate_types::stream_protocol::{
     CallOutput, ClientFrame, HEARTBEAT, PATH, PROTOCOL, ProxyAnswer, ProxyRequest, ServerFrame,
     put_frame, take_frame,
 };
+use quorate_types::swarm::{BroadcastReport, Envelope, Gather, Recipients};
 use quorate_types::view::CallSpec;
 use quorate_types::worker::{OutputPart, WorkerCall, WorkerCallId};
 use serde::Serialize;
@@ -66,7 +67,7 @@ fn stream_requests_match_frozen_samples() {
         "keepalive" => KeepAlive { header: ask, lease: lease() },
         "bind" => Bind { namespace: "team".into(), lease: lease() },
         "unbind" => Unbind { lease: lease() },
-        "submit" => Submit { header: ask, specs: vec![task_spec().into()] },
+        "submit" => Submit { header: ask, specs: vec![task_spec()] },
         "watch" => Watch {
             id: 12, watch: KvWatch { after: None, ..watch(WatchTarget::Key("app/key".into())) },
         },
@@ -74,6 +75,10 @@ fn stream_requests_match_frozen_samples() {
         "call" => Call { id: 11, spec: Box::new(call), key: Some("key".into()) },
         "exchange" => Exchange { header: ask, agent: AGENT, exchange: Box::new(exchange) },
         "cancel" => Cancel { id: 11 },
+        "broadcast" => Broadcast { header: ask, consistency: Consistency::Stale, envelope: Box::new(Envelope {
+            namespace: "team".into(), to: Recipients::Swarm("all".into(), Gather::Nothing), capability: None,
+            content_type: "text/plain".into(), body: "hello".into(), trace: TRACE, parent: None,
+        }) },
         "proxy" => Proxy { header: ask, request: ProxyRequest::Respond {
             call: CALL, head: None, part: part(), is_last: false,
         } },
@@ -135,6 +140,7 @@ fn stream_responses_match_frozen_samples() {
     let frames = variants!(ServerFrame;
         "called" => Called(11, Ok(output)),
         "exchanged" => Exchanged(11, Ok(exchanged)),
+        "broadcast" => Broadcast(11, Ok(BroadcastReport { delivered: 2, ..BroadcastReport::default() })),
         "proxy-calls" => Proxy(11, Ok(calls)),
         "proxy-accepted" => Proxy(11, Ok(ProxyAnswer::Accepted)),
         "kv" => Kv(11, Ok(kv_answer())),

@@ -28,5 +28,5 @@ async fn templates_replay_to_the_recorded_tasks() {
         remove_fields(&mut recorded, &["created", "finished"]);
         fixture.assert_served(&http, &route, &recorded).await;
     }
-    fixture.stop_and_verify();
+    fixture.raise_and_verify().await;
 }

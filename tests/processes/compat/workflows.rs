@@ -28,5 +28,5 @@ async fn workflows_open_as_recorded_and_continue() {
         assert_eq!(response.expect("an answer").status(), 204);
         assert!(fixture.get(&http, &url, &task).await["waiting"].is_null());
     }
-    fixture.stop_and_verify();
+    fixture.raise_and_verify().await;
 }

@@ -116,6 +116,7 @@ async fn key_decides_one_proposal_at_every_node_and_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn doctor_reports_a_corrupt_decision_until_it_is_repaired() {
     let mut cluster = TestCluster::of(4).await;
     let url = cluster.urls()[0].clone();
@@ -163,7 +164,7 @@ async fn slot_accepts_council_decision_and_rejects_forgery() {
     let none = follower.council_decisions(0, None, 1, u64::MAX).await.expect("an answer in time");
     assert_eq!(none.decisions, [], "the long poll returns no decision");
     done("policy apply round-robin");
-    done(&format!("bft slot balancer --takes least-used {by}"));
+    done(&format!("bft slot balancer --pin least-used {by}"));
     let (code, output) = run("policy apply load-aware");
     assert!(code == Some(5) && output.contains("takes what the council has decided"), "{output}");
     done("policy apply least-used");
@@ -189,7 +190,7 @@ async fn slot_accepts_council_decision_and_rejects_forgery() {
     let audit = done("audit ls --limit 1");
     assert!(audit.contains("follow decision") && audit.contains("did not decide"), "{audit}");
 
-    done(&format!("bft slot balancer --free {by}"));
+    done(&format!("bft slot balancer --unpin {by}"));
     done("policy apply load-aware");
 }
 

@@ -1,4 +1,5 @@
 //! The BFT council on real nodes.
 
+mod backups;
 mod byzantine;
 pub(crate) mod decisions;

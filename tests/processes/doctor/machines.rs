@@ -20,6 +20,7 @@ fn since_epoch() -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn wrong_clock_is_named_and_a_skew_of_all_nodes_is_seen_by_the_cli() {
     let dir = tempfile::tempdir().expect("a folder");
     let Some(clock) = need("libfaketime", FakeClock::new(dir.path(), QUORATE)) else { return };

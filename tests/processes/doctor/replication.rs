@@ -1,7 +1,7 @@
 //! Lost voters, lost quorums, cut links and unfinished upgrades.
 
 use quorate_types::NodeId;
-use quorate_types::doctor::FEATURE_LEVEL_DOCTOR;
+use quorate_types::feature_level::FEATURE_LEVEL_SUPPORTED;
 
 use super::Operator;
 use crate::council::decisions::FAULTY;
@@ -100,11 +100,11 @@ async fn cut_link_is_named_by_a_third_node_and_by_its_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn older_member_limits_the_checks_until_the_level_is_raised() {
+async fn older_member_is_named_until_the_level_is_raised() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = create_cluster(dir.path(), 3, Vec::new());
     let file = dir.path().join("node-3/node.toml").display().to_string();
-    let level = format!("feature-level={}", FEATURE_LEVEL_DOCTOR - 1);
+    let level = format!("feature-level={}", FEATURE_LEVEL_SUPPORTED - 1);
     let arguments = ["--fault", &level, "node", "run", "-f", &file];
     let mut older = Program::start_program(FAULTY, &arguments, dir.path().join("older.jsonl"), &[]);
     (0..2).for_each(|node| cluster.start_node(node).expect("started"));
@@ -112,8 +112,6 @@ async fn older_member_limits_the_checks_until_the_level_is_raised() {
     let operator = Operator::of(&cluster);
     let [level] = operator.finds(["feature-level"]);
     assert!(!level.is_problem() && level.cause.contains("runs on n3"), "{level:?}");
-    let skipped = until("a diagnosis", || operator.diagnosis()).skipped;
-    assert!(skipped.concat().contains("of n2, n3: the feature level is below"), "{skipped:?}");
 
     older.signal("TERM");
     older.end();

@@ -11,6 +11,7 @@ use crate::guests;
 use crate::harness::{create_cluster, create_cluster_with_workers, worker};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn stuck_work_is_found_at_a_worker_node_and_repaired_as_printed() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = create_cluster_with_workers(dir.path(), 1, &[worker(&[], Vec::new())]);
@@ -69,6 +70,7 @@ async fn start_workers(client: &Client, numbers: Range<u8>) -> JoinSet<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn agents_down_ends_when_workers_with_new_names_replace_them() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = create_cluster(dir.path(), 1, Vec::new());

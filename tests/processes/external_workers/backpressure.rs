@@ -9,13 +9,13 @@ use futures::channel::oneshot;
 use futures::future::try_join_all;
 use quorate_client::{CallRequest, Job, JobError, Worker};
 use quorate_types::service::Consistency::Linearizable;
-use quorate_types::{Payload, TaskId, TaskSpec, TaskState};
+use quorate_types::{TaskId, TaskState};
 
 use super::flow::{Effects, Setup, spec};
 use super::relay::{Relay, contains};
+use crate::faults::disks::fill_log;
 use crate::harness::{
-    TIMEOUT, TestCluster, TestNamespace, client, client_with_timeout, create_cluster, finished,
-    read_task, until_async,
+    TIMEOUT, TestCluster, TestNamespace, client, create_cluster, finished, read_task, until_async,
 };
 use crate::mounts::{Mount, need};
 
@@ -87,7 +87,7 @@ async fn send_to_a_full_session_frees_the_slot_until_there_is_space() {
     let other = setup.client.submit(setup.spec("copy", "other")).await.expect("submitted");
     setup.completed(other.id, "other").await;
 
-    setup.namespace.exits("doctor", 7, &["session `inbox/full`", "8192 unfinished turns"]);
+    setup.namespace.cluster.exits("doctor", 7, &["session `inbox/full`", "8192 unfinished turns"]);
 
     let session = setup.client.session("inbox", "full").in_namespace(&setup.namespace.name);
     session.delete(true).await.expect("deleted");
@@ -95,7 +95,7 @@ async fn send_to_a_full_session_frees_the_slot_until_there_is_space() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn turn_that_fills_its_own_session_fails_and_says_so() {
+async fn turn_that_fills_its_own_session_pauses_and_says_so() {
     let setup = Setup::start_in(TestNamespace::alone().await, |job: Job, _effects| async move {
         let count = if job.text()?.contains("flood") { 10_000 } else { 0 };
         let send = |number: u32| job.send(number.to_string(), "flow", "own", "hi");
@@ -105,7 +105,7 @@ async fn turn_that_fills_its_own_session_fails_and_says_so() {
 
     let session = setup.client.session("flow", "own").in_namespace(&setup.namespace.name);
     let turn = session.send("flood").await.expect("sent");
-    setup.dead(turn.id, "cannot send to its own session").await;
+    setup.paused(turn.id, "cannot send to its own session").await;
 }
 
 /// Notes that the node has refused a request for lack of space.
@@ -117,11 +117,13 @@ async fn note_full_disk(bytes: Vec<u8>, effects: Effects) -> Option<Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn inline_result_of_a_step_outlasts_a_deploy_on_a_full_disk() {
     deploy_on_a_full_disk(60_000).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn large_result_of_a_step_outlasts_a_deploy_on_a_full_disk() {
     deploy_on_a_full_disk(200_000).await;
 }
@@ -145,7 +147,7 @@ async fn deploy_on_a_full_disk(result_bytes: usize) {
     let operate = async {
         effects.until("charge").await;
         io::copy(&mut io::repeat(1), &mut ballast).expect_err("the disk fills up");
-        fill_log(&cluster).await;
+        fill_log(&cluster.urls()[0], cluster.token()).await;
         effects.note("full");
         // A write is tried at most twice before the worker looks at its refusal.
         let refusals = || traffic.list().matches("refused").count();
@@ -180,17 +182,4 @@ async fn charge_when_full(job: Job, effects: Effects, bytes: usize) -> Result<St
     });
     charge.await?;
     effects.step(&job, "finish").await
-}
-
-/// Uses up the space that the log had allocated before the disk filled.
-async fn fill_log(cluster: &TestCluster) {
-    let impatient = client_with_timeout(cluster.urls(), cluster.token(), Duration::from_secs(1));
-    let input = Payload::Inline(vec![b'x'; 60_000].into());
-    let batch = vec![TaskSpec { input, ..spec("nobody", "") }; 8];
-
-    until_async("a full log", async || {
-        let refusal = impatient.submit_many(batch.clone()).await.err()?;
-        refusal.to_string().contains("disk is full").then_some(())
-    })
-    .await;
 }

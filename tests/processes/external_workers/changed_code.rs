@@ -69,7 +69,7 @@ async fn check_reports_the_deploy_that_would_send_21_mails_until_it_is_patched()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn divergence_is_a_warning_and_stops_a_strict_task_before_its_new_work() {
+async fn divergence_stops_a_task_before_its_new_work_unless_it_is_lenient() {
     let setup = Setup::start(|job, effects| async move {
         let path = if job.attempt == 1 { "decline" } else { "pay" };
         effects.step(&job, path).await?;
@@ -79,11 +79,11 @@ async fn divergence_is_a_warning_and_stops_a_strict_task_before_its_new_work() {
     .await;
     let reason = "it began `pay` without asking for the recorded `decline`";
 
-    let strict = setup.client.submit(setup.spec("strict", "")).await.expect("submitted").id;
-    setup.dead(strict, reason).await;
-    assert_eq!(setup.effects.list(), "decline");
+    setup.paused(setup.submit("").await, reason).await;
+    setup.dead(setup.submit_to("unpausing", "").await, reason).await;
+    assert_eq!(setup.effects.list(), "decline decline");
 
-    let lenient = setup.submit("").await;
+    let lenient = setup.submit_to("lenient", "").await;
     setup.completed(lenient, "pay").await;
     setup.namespace.exits(&format!("task why {lenient}"), 0, &["warning", reason]);
 }
@@ -100,7 +100,7 @@ async fn divergence_leaves_the_compensation_to_a_later_attempt() {
         Err(cancelled)
     })
     .await;
-    let id = setup.client.submit(setup.spec("strict", "")).await.expect("submitted").id;
+    let id = setup.submit_to("unpausing", "").await;
     setup.suspended_on(id, "go").await;
 
     setup.client.cancel_within(id, DAY).await.expect("cancelling");

@@ -1,13 +1,13 @@
 //! The fixture of the tests in which versions of a Rust worker serve one session in turn.
 
-use quorate_client::{Client, Job, JobError, OnFailure, Session, Worker};
+use quorate_client::{Client, Job, JobError, Session, Worker};
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::{Payload, TaskId};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use super::chat::Reader;
-use super::flow::Effects;
+use super::flow::{Effects, until_paused};
 use crate::harness::{TestNamespace, finished, until_async};
 
 /// A session of the capability `chat`, whose messages and results are strings.
@@ -30,7 +30,6 @@ impl Deploys {
         Self { client, session, effects, running: JoinSet::new(), drain: None, namespace }
     }
 
-    /// A worker that pauses on failure.
     pub(super) fn worker<F>(&self, version: &str, turn: fn(Job, String, Effects) -> F) -> Worker
     where
         F: Future<Output = Result<String, JobError>> + Send + 'static,
@@ -39,7 +38,6 @@ impl Deploys {
         Worker::new(self.namespace.connect())
             .namespace(&self.namespace.name)
             .version(version)
-            .on_failure(OnFailure::Pause)
             .concurrency(4)
             .session("chat", move |job, message| turn(job, message, effects.clone()))
     }
@@ -101,11 +99,6 @@ impl Deploys {
 
     /// Waits until the run is paused, and returns the reason.
     pub(super) async fn paused(&self, turn: TaskId) -> String {
-        until_async("a pause", async || {
-            let read = self.client.task_with_workflow(turn, Linearizable).await.expect("the task");
-            assert!(read.task.task.finished.is_none(), "{read:?}");
-            read.run.and_then(|run| run.paused).and(read.task.task.error)
-        })
-        .await
+        until_paused(&self.client, turn).await.1
     }
 }

@@ -43,7 +43,7 @@ impl Mailing {
         let mails = self.mails.clone();
         let worker = Worker::new(self.namespace.connect()).namespace(&self.namespace.name);
 
-        worker.strict_task("mail", move |job: Job| {
+        worker.task("mail", move |job: Job| {
             let branches = [("a", step), ("b", step * 3 / 4)];
             let sent = branches.map(|(to, step)| send_mails(job.clone(), mails.clone(), to, step));
             async move { try_join_all(sent).await.map(|_sent| name) }
@@ -109,7 +109,8 @@ async fn call_that_is_on_its_way_when_the_drain_begins_is_answered() {
     let namespace = TestNamespace::shared().await;
     let effects = Effects::default();
     let relay = Relay::start(&namespace.url(), &effects, |bytes, effects| async move {
-        if contains(&bytes, r#""max_calls":0"#) {
+        // CBOR encodes the number 0 as that byte.
+        if contains(&bytes, "max_calls\0") {
             effects.note("paused");
         } else if contains(&bytes, "crossing") {
             effects.note("on its way");

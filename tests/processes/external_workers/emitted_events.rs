@@ -68,7 +68,7 @@ async fn failed_try_drops_its_events(client: &Client) {
 async fn report_of_a_failure_hides_no_event_of_the_retry(client: &Client) {
     let chat = Chat::start(client, "apology", |job, _message, _effects| async move {
         // The child is written after the function has returned.
-        job.spawn("child", "unserved", "")?;
+        job.spawn_detached("child", job.child_spec("unserved", "")?)?;
         if job.attempt == 1 {
             job.emit("error")?;
             return Err(JobError::retryable("broken"));

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_client::{Client, Job, JobError, Worker};
+use quorate_client::{Client, Job, JobError, OnFailure, Worker};
+use quorate_types::run::RunView;
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::view::TaskView;
+use quorate_types::workflow::JournalEntry;
 use quorate_types::{Payload, TaskId, TaskSpec, TaskState};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -19,7 +21,7 @@ pub(super) const DAY: Duration = Duration::from_secs(86_400);
 
 /// The side effects of a test's functions.
 #[derive(Clone, Default)]
-pub(super) struct Effects(Arc<Mutex<Vec<String>>>, Arc<Notify>);
+pub(crate) struct Effects(Arc<Mutex<Vec<String>>>, Arc<Notify>);
 
 impl Effects {
     /// Notes an effect, and returns how often it has happened.
@@ -63,7 +65,8 @@ impl Effects {
     }
 }
 
-/// A namespace, and a worker with one slot that serves `flow`, also as `strict`, and the children.
+/// A namespace, and a worker with one slot. It serves `flow`, which also has the names `lenient` and
+/// `unpausing` with those options, and the children.
 pub(super) struct Setup {
     pub(super) client: Client,
     pub(super) effects: Effects,
@@ -84,11 +87,14 @@ impl Setup {
         F: Future<Output = Result<String, JobError>> + Send + 'static,
     {
         let effects = Effects::default();
-        let (of_flow, of_strict, of_child) = (effects.clone(), effects.clone(), effects.clone());
+        let (of_flow, of_child) = (effects.clone(), effects.clone());
+        let flow = move |job: Job| flow(job, of_flow.clone());
         let worker = Worker::new(namespace.connect())
             .namespace(&namespace.name)
-            .task("flow", move |job: Job| flow(job, of_flow.clone()))
-            .strict_task("strict", move |job: Job| flow(job, of_strict.clone()))
+            .task("flow", flow.clone())
+            .lenient_task("lenient", flow.clone())
+            .task("unpausing", flow)
+            .on_failure_of("unpausing", OnFailure::Fail)
             .task("copy", |job: Job| async move { Ok(job.data) })
             .task("fail-once", move |job: Job| {
                 let effects = of_child.clone();
@@ -109,7 +115,11 @@ impl Setup {
     }
 
     pub(super) async fn submit(&self, input: &'static str) -> TaskId {
-        self.client.submit(self.spec("flow", input)).await.expect("submitted").id
+        self.submit_to("flow", input).await
+    }
+
+    pub(super) async fn submit_to(&self, capability: &str, input: &'static str) -> TaskId {
+        self.client.submit(self.spec(capability, input)).await.expect("submitted").id
     }
 
     pub(super) async fn suspended_on(&self, id: TaskId, name: &str) {
@@ -131,11 +141,33 @@ impl Setup {
         task
     }
 
+    /// Waits until the run is paused for this reason.
+    pub(super) async fn paused(&self, id: TaskId, reason: &str) -> RunView {
+        let (run, error) = until_paused(&self.client, id).await;
+        assert_mentions(&error, &[reason]);
+        run
+    }
+
+    pub(super) async fn entry(&self, id: TaskId, name: &str) -> Option<JournalEntry> {
+        let journal = self.client.journal(id, Linearizable).await.expect("the journal");
+        journal.into_iter().find(|entry| entry.name == name)
+    }
+
     pub(super) async fn dead(&self, id: TaskId, reason: &str) {
         let task = finished(&self.client, id).await;
         assert_eq!((task.state, task.failures), (TaskState::DeadLetter, 1), "{task:?}");
         assert_mentions(&task.error.expect("a reason"), &[reason]);
     }
+}
+
+/// Waits until the run is paused, and also returns the reason.
+pub(super) async fn until_paused(client: &Client, id: TaskId) -> (RunView, String) {
+    until_async("a pause", async || {
+        let read = client.task_with_workflow(id, Linearizable).await.expect("the task");
+        assert!(read.task.task.finished.is_none(), "{read:?}");
+        read.run.filter(|run| run.paused.is_some()).zip(read.task.task.error)
+    })
+    .await
 }
 
 pub(super) fn spec(capability: &str, input: &'static str) -> TaskSpec {

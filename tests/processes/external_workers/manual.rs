@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use quorate_client::{Client, EventJson as _, Job, JobError, OnFailure, StepOptions, Worker};
+use quorate_client::{EventJson as _, Job, JobError, StepOptions, Worker};
 use quorate_types::task_event::{TaskEvent, TaskEventKind};
 use quorate_types::{Payload, TaskSpec};
 
@@ -30,14 +30,6 @@ macro_rules! from_page {
 fn assert_on_page(page: &str, code: &str) {
     let compact = |text: &str| text.split_whitespace().collect::<String>();
     assert!(compact(page).contains(&compact(code)), "the page no longer has this code: {code}");
-}
-
-fn pausing_worker(client: Client) -> Worker {
-    const GIT_SHA: &str = "1a2b3c4";
-    const OPTIONS: &str = "Worker::new(client).version(GIT_SHA).on_failure(OnFailure::Pause)";
-    assert_on_page(RUST_CLIENT, OPTIONS);
-    assert_on_page(RUST_SESSIONS, OPTIONS);
-    Worker::new(client).version(GIT_SHA).on_failure(OnFailure::Pause)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -124,7 +116,7 @@ async fn rust_chat_streams_and_remembers() {
 
     let cluster = TestCluster::of(1).await;
     let client = cluster.connect();
-    let worker = pausing_worker(client.clone()).session("chat", chat).task("render", render);
+    let worker = Worker::new(client.clone()).session("chat", chat).task("render", render);
 
     let check = async || -> Result<(), Box<dyn Error>> {
         from_page! { RUST_SESSIONS:
@@ -182,7 +174,7 @@ async fn rust_support_answers_with_the_words_before_a_stop() {
 
     let cluster = TestCluster::of(1).await;
     let client = cluster.connect();
-    let worker = pausing_worker(client.clone()).session("chat", support);
+    let worker = Worker::new(client.clone()).session("chat", support);
 
     let check = async || -> Result<(), Box<dyn Error>> {
         let chat = client.session("chat", "customer-42");

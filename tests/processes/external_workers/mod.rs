@@ -1,24 +1,30 @@
 //! External workers: the protocol, the Rust worker loop, moves between nodes, output and workflows.
 
 mod backpressure;
+mod branches;
 mod changed_code;
 mod chat;
+mod defaults;
 mod deploys;
 mod draining;
 mod emitted_events;
-mod flow;
+mod exchange;
+pub(crate) mod flow;
+mod locks;
 mod manual;
 mod moves;
 mod node_outages;
 mod output;
 mod pauses;
 mod protocol;
-mod push;
+mod raw_stream;
 mod relay;
 mod replay;
+mod reporting;
 mod routing_inputs;
 mod steps;
 mod stops;
+mod stream;
 mod turns;
 mod worker_loop;
 mod workflows;

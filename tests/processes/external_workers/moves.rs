@@ -58,8 +58,6 @@ async fn rolling_restart_and_crash_under_load_repeat_no_task() {
     let mut cluster = TestCluster::of(3).await;
     let (urls, token) = (cluster.urls(), cluster.token().to_owned());
     let user = client(urls.clone(), &token);
-    until_async("the newest feature level", async || user.raise_feature_level(None).await.ok())
-        .await;
 
     let ((starts, mut started), (release, released)) =
         (mpsc::unbounded_channel(), watch::channel(false));

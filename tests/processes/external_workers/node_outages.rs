@@ -100,9 +100,9 @@ async fn native_stream_leaves_a_draining_node_and_its_open_call_finishes() {
     worker.run_until(check).await.expect("a clean exit");
 }
 
-/// Notes that a worker has asked to be registered.
+/// Notes that a worker has asked for its stream, on which it registers at once.
 async fn registering(bytes: Vec<u8>, requests: Effects) -> Option<Vec<u8>> {
-    if contains(&bytes, "POST /v1/agents") {
+    if contains(&bytes, "GET /v1/stream") {
         requests.note("registration");
     }
     Some(bytes)

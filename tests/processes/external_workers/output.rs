@@ -45,13 +45,12 @@ async fn output_is_followed_across_a_retry_and_a_change_of_leader() {
     let cluster = TestCluster::with_workers(2, &[worker(&[], Vec::new())]).await;
     let (urls, token) = (cluster.urls(), cluster.token().to_owned());
     let (server, edge) = (client(urls[..1].to_vec(), &token), client(urls[2..].to_vec(), &token));
-    until_async("the newest level", async || server.raise_feature_level(None).await.ok()).await;
     let agent = server.register_worker(&Registration::new("w", ["write"], 1)).await;
     let agent = agent.expect("registered");
     let timeouts = Timeouts { heartbeat_ms: Some(600_000), ..Timeouts::default() };
     let spec = TaskSpec { capabilities: vec!["write".into()], timeouts, ..TaskSpec::default() };
     let id = server.submit(spec).await.expect("submitted").id;
-    let mut output = edge.follow(id).await.expect("a stream");
+    let mut output = edge.follow(id).await.expect("a stream").with_restarts();
 
     let first = lease(&server, agent).await;
     write(&edge, &first, 0, "draft").await;

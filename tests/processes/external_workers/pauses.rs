@@ -78,34 +78,31 @@ async fn repair_of_a_broken_deploy_completes_the_waiting_and_the_queued_turn() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn denial_is_not_skipped_with_or_without_the_option() {
-    let check = async |on_failure: OnFailure| {
-        let mut chat = Deploys::new().await;
-        chat.replace(chat.worker("v1", approve_all).on_failure_of("chat", on_failure)).await;
-        let turn = chat.send("50").await;
-        chat.suspended_on(turn, "approval").await;
+async fn denial_is_not_skipped_and_a_rollback_reads_it() {
+    let mut chat = Deploys::new().await;
+    chat.deploy("v1", approve_all).await;
+    let turn = chat.send("50").await;
+    chat.suspended_on(turn, "approval").await;
 
-        chat.replace(chat.worker("v2", approve_none).on_failure_of("chat", on_failure)).await;
-        chat.signal(turn, "approval", "no").await;
-        assert_mentions(&chat.paused(turn).await, &["began `pay/50`", "recorded `approval`"]);
+    chat.deploy("v2", approve_none).await;
+    chat.signal(turn, "approval", "no").await;
+    assert_mentions(&chat.paused(turn).await, &["began `pay/50`", "recorded `approval`"]);
 
-        let problems = chat.worker("v2", approve_none).check_replay().await.expect("checked");
-        assert_eq!(problems.iter().map(|problem| problem.id).collect::<Vec<_>>(), [turn]);
+    let problems = chat.worker("v2", approve_none).check_replay().await.expect("checked");
+    assert_eq!(problems.iter().map(|problem| problem.id).collect::<Vec<_>>(), [turn]);
 
-        chat.replace(chat.worker("v1", approve_all).on_failure_of("chat", on_failure)).await;
-        assert_eq!(chat.result(turn).await, "denied");
-        assert_eq!(chat.effects.list(), "");
-    };
-    tokio::join!(check(OnFailure::Pause), check(OnFailure::Fail));
+    chat.deploy("v1", approve_all).await;
+    assert_eq!(chat.result(turn).await, "denied");
+    assert_eq!(chat.effects.list(), "");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn skipped_sleep_pauses_only_with_the_option() {
+async fn skipped_sleep_pauses_a_run_or_ends_one_that_may_not_pause() {
     async fn cool_off(job: Job, _message: String, _effects: Effects) -> Result<String, JobError> {
         job.sleep("cool-off", DAY).await.map(|()| "slept".to_owned())
     }
 
-    for on_failure in [OnFailure::Pause, OnFailure::Fail] {
+    for on_failure in [OnFailure::default(), OnFailure::Pause, OnFailure::Fail] {
         let mut chat = Deploys::new().await;
         chat.replace(chat.worker("v1", cool_off).on_failure(on_failure)).await;
         let turn = chat.send("").await;
@@ -114,11 +111,13 @@ async fn skipped_sleep_pauses_only_with_the_option() {
         let hurried = chat.worker("v2", |_job, _message, _effects| async { Ok("now".to_owned()) });
         chat.replace(hurried.on_failure(on_failure)).await;
         chat.client.skip_time(&chat.namespace.name, DAY).await.expect("skipped");
-        if on_failure == OnFailure::Pause {
-            assert_mentions(&chat.paused(turn).await, &["ended", "recorded `cool-off`"]);
+
+        let reason = if on_failure == OnFailure::Fail {
+            finished(&chat.client, turn).await.error.expect("a dead letter")
         } else {
-            assert_eq!(chat.result(turn).await, "now");
-        }
+            chat.paused(turn).await
+        };
+        assert_mentions(&reason, &["ended", "recorded `cool-off`"]);
     }
 }
 
@@ -189,12 +188,7 @@ async fn step_that_fails_once_beside_a_charge_charges_once() {
     assert_eq!(chat.result(chat.send("try_join").await).await, "found");
     assert_eq!(chat.effects.list().matches("charge").count(), 1);
 
-    // Here the function goes on after the failure, and may have acted on it.
-    let turn = chat.send("join").await;
-    assert_mentions(&chat.paused(turn).await, &["a hiccup", "--from lookup"]);
-
-    chat.client.retry_task_from(turn, "lookup").await.expect("retried");
-    assert_eq!(chat.result(turn).await, "found");
+    assert_eq!(chat.result(chat.send("join").await).await, "found");
     assert_eq!(chat.effects.list().matches("charge").count(), 2, "one for each turn");
 }
 

@@ -2,8 +2,7 @@
 
 use std::io;
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
@@ -25,7 +24,8 @@ impl Relay {
     {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("bound"));
-        let node = node.trim_start_matches("http://").trim_end_matches('/').to_owned();
+        let node = node.trim_start_matches("http://");
+        let node = node.trim_end_matches('/').to_owned();
         let effects = effects.clone();
 
         let mut listening = JoinSet::new();
@@ -60,8 +60,8 @@ async fn connect<F: Future<Output = Option<Vec<u8>>>>(
 }
 
 async fn copy<F: Future<Output = Option<Vec<u8>>>>(
-    mut from: ReadHalf<'_>,
-    mut to: WriteHalf<'_>,
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
     effects: &Effects,
     filter: Filter<F>,
 ) -> io::Result<()> {
@@ -73,5 +73,6 @@ async fn copy<F: Future<Output = Option<Vec<u8>>>>(
 
         let Some(bytes) = filter(bytes, effects.clone()).await else { return Ok(()) };
         to.write_all(&bytes).await?;
+        to.flush().await?;
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures::future::join;
-use quorate_client::{Job, JobError};
+use quorate_client::{Job, JobError, StepOptions};
 use quorate_types::TaskState;
 use quorate_types::service::Consistency::Linearizable;
 
@@ -104,7 +104,7 @@ async fn native_timer_that_chose_a_fallback_never_lets_the_main_path_run_too() {
                 std::future::pending::<()>().await;
             }
         };
-        let main = job.step("main", || async {
+        let main = job.step_with("main", StepOptions::default().interruptible(), || async {
             if effects.note(&format!("began/{}", job.id)) == 1 {
                 std::future::pending::<()>().await;
             }
@@ -128,7 +128,7 @@ async fn native_timer_that_chose_a_fallback_never_lets_the_main_path_run_too() {
         if input == "again" {
             setup.completed(id, "fallback").await;
         } else {
-            setup.dead(id, "after a timer or other event outside the journal").await;
+            setup.paused(id, "after a timer or other event outside the journal").await;
         }
     }
     assert_eq!(setup.effects.count(), 2, "each task began `main` once");

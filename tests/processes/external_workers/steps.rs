@@ -49,7 +49,7 @@ async fn deferral_runs_no_cleanup_and_a_recorded_failure_says_how_to_retry() {
     .await;
     let id = setup.submit("").await;
 
-    setup.dead(id, "use `quorate task retry ID --from upload`").await;
+    setup.paused(id, &format!("use `quorate task retry {id} --from upload`")).await;
     assert_eq!(setup.effects.list(), "prepare upload upload tidy");
 
     setup.namespace.exits(&format!("task retry {id} --from uplaod"), 2, &["no step `uplaod`"]);
@@ -72,7 +72,7 @@ async fn retry_from_a_step_is_not_answered_from_the_cached_journal() {
     let id = setup.submit("").await;
     setup.suspended_on(id, "go").await;
 
-    setup.namespace.run(&format!("task cancel {id}"));
+    setup.namespace.run(&format!("task cancel {id} --grace 0"));
     setup.client.retry_task_from(id, "quote").await.expect("retried");
     setup.signal(id, "go", "").await;
     setup.completed(id, "2").await;
@@ -92,7 +92,8 @@ async fn retry_drops_a_cached_child_that_it_spawns_again() {
     setup.suspended_on(id, "part").await;
     let child = setup.client.tree(id, 2, Linearizable).await.expect("the tree").tasks[1].id;
 
-    for command in [format!("cancel {id}"), format!("rm {child}"), format!("retry {id}")] {
+    for command in [format!("cancel {id} --grace 0"), format!("rm {child}"), format!("retry {id}")]
+    {
         setup.namespace.run(&format!("task {command}"));
     }
     setup.completed(id, "again").await;
@@ -106,7 +107,7 @@ async fn result_that_cannot_be_stored_is_not_a_failed_step() {
     })
     .await;
 
-    setup.dead(setup.submit("").await, "its result cannot be stored").await;
+    assert!(setup.paused(setup.submit("").await, "its result cannot be stored").await.until_retry);
     assert_eq!(setup.effects.list(), "");
 }
 

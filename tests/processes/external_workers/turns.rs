@@ -14,8 +14,8 @@ use quorate_types::session::{LABEL_SESSION, STATE_KEYS_MAX, SessionSettings};
 use serde_json::json;
 
 use super::chat::{Chat, Reader};
-use super::flow::{DAY, Effects, spec};
-use crate::harness::{TestCluster, TestNamespace, finished, until_async};
+use super::flow::{DAY, Effects, spec, until_paused};
+use crate::harness::{TestCluster, TestNamespace, assert_mentions, finished, until_async};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn turns_keep_state_and_exchange_messages() {
@@ -25,7 +25,8 @@ async fn turns_keep_state_and_exchange_messages() {
     large_state_is_read_back(client).await;
     fetched_state_keeps_the_order_of_branches(client).await;
     bad_message_fails_only_its_own_turn(client).await;
-    refused_change_fails_the_turn(client).await;
+    spec_with_a_session_is_a_turn(client).await;
+    refused_change_pauses_the_turn(client).await;
     repeated_approval_does_not_reach_the_next_turn(client).await;
     sends_arrive_once_and_in_order(client).await;
     cancelled_function_stops_before_the_next_turn(client).await;
@@ -98,7 +99,24 @@ async fn bad_message_fails_only_its_own_turn(client: &Client) {
     chat.dead(client.submit(labelled).await.expect("submitted").id, "no turn").await;
 }
 
-async fn refused_change_fails_the_turn(client: &Client) {
+async fn spec_with_a_session_is_a_turn(client: &Client) {
+    let chat = Chat::start(client, "addressed", append);
+    let name = chat.session.id().name();
+    let stream = client.connect_stream().await.expect("connected");
+
+    let first = spec("addressed", "HTTP, ").in_session(name).with_fairness_key("tenant");
+    let id = client.submit(first.clone()).await.expect("submitted").id;
+    let second = spec("addressed", "stream, ").in_session(name);
+    stream.submit(vec![second]).await.expect("sent").remove(0).expect("submitted");
+    assert_eq!(chat.ask("handle").await, "HTTP, stream, handle");
+
+    let read = client.task(id, Linearizable).await.expect("read").task.spec;
+    assert_eq!(read.session, first.session);
+    assert_eq!(read.fairness_key, first.fairness_key);
+    assert_eq!(read.labels, first.labels);
+}
+
+async fn refused_change_pauses_the_turn(client: &Client) {
     let chat = Chat::start(client, "refused", |job, message, _effects| async move {
         job.state().set("first", &1)?;
         if message == "in a step" {
@@ -107,8 +125,13 @@ async fn refused_change_fails_the_turn(client: &Client) {
         (0..2 * STATE_KEYS_MAX).try_for_each(|n| job.state().set(&format!("{n:0250}"), &n))
     });
 
-    chat.dead(chat.send("in a step").await, "changes the state").await;
-    chat.dead(chat.send("too many keys").await, "cannot commit the state").await;
+    for (message, reason) in
+        [("in a step", "changes the state"), ("too many keys", "cannot commit the state")]
+    {
+        let turn = chat.send(message).await;
+        assert_mentions(&until_paused(client, turn).await.1, &[reason]);
+        client.cancel_within(turn, Duration::ZERO).await.expect("cancelled");
+    }
     assert!(chat.session.all_state().await.expect("read").is_empty());
 }
 
@@ -181,7 +204,7 @@ async fn cancelled_function_stops_before_the_next_turn(client: &Client) {
     let next = chat.send("next").await;
     chat.effects.until("hang").await;
 
-    client.cancel(hung).await.expect("cancelled");
+    client.cancel_within(hung, Duration::ZERO).await.expect("cancelled");
     assert_eq!(chat.result(next).await, json!(["next"]));
     assert_eq!(chat.effects.list(), "hang stopped next");
 }

@@ -96,6 +96,7 @@ async fn check_results_and_failures(client: &Client) {
     assert_eq!(client.call(&call("copy", "hi")).await.expect("a reply").body, "hi");
     let mut message = Message::new("news");
     message.deadline = TIMEOUT;
+    message.capability = Some("copy".to_owned());
     let report = client.broadcast("all", &message, Gather::All).await.expect("a report");
     let replies: Vec<_> = report.replies.into_iter().flatten().map(|reply| reply.result).collect();
     assert_eq!(replies, [Some(Payload::Inline("news".into()))]);

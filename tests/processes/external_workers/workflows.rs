@@ -49,11 +49,13 @@ async fn one_slot_serves_a_parent_of_more_children_than_one_write_holds() {
             let capability = if index % 10 == 0 { "copy" } else { "absent" };
             children.push(job.spawn(format!("part/{index}"), capability, index.to_string())?);
         }
-        let served: Vec<_> = children.into_iter().step_by(10).collect();
+        let served: Vec<_> = children.iter().step_by(10).cloned().collect();
         let mut sum = 0;
         for result in job.all(&served).await? {
             sum += result.json::<u32>()?;
         }
+        // The others lose this race, so the parent does not wait for them.
+        job.first(&children).await?;
         Ok(sum.to_string())
     })
     .await;
@@ -64,7 +66,7 @@ async fn one_slot_serves_a_parent_of_more_children_than_one_write_holds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn function_gains_and_reorders_steps_between_attempts() {
+async fn lenient_function_gains_and_reorders_steps_between_attempts() {
     let setup = Setup::start(|job, effects| async move {
         let names: &[&str] = if job.attempt == 1 { &["a", "b"] } else { &["new", "b", "a"] };
         let mut results = String::new();
@@ -77,7 +79,7 @@ async fn function_gains_and_reorders_steps_between_attempts() {
         Ok(results)
     })
     .await;
-    let id = setup.submit("").await;
+    let id = setup.submit_to("lenient", "").await;
     setup.suspended_on(id, "go").await;
     setup.signal(id, "go", "").await;
     setup.completed(id, "newba").await;
@@ -197,7 +199,7 @@ async fn misuse_fails_permanently_and_names_the_cause() {
         ("forever", "sleep_ms"),
         ("dependency", "no completed dependency `absent`"),
     ] {
-        setup.dead(setup.submit(input).await, reason).await;
+        setup.dead(setup.submit_to("unpausing", input).await, reason).await;
     }
     let call = CallRequest {
         namespace: setup.namespace.name.clone(),

@@ -134,6 +134,7 @@ async fn await_skew(client: &Client, seconds: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak suite: processes"]
 async fn wrong_clock_of_the_leader_moves_nothing() {
     let dir = tempfile::tempdir().expect("a folder");
     let Some((clock, mut cluster)) = start(dir.path(), 3).await else { return };

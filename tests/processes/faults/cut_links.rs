@@ -108,6 +108,7 @@ async fn cut(switched: &SwitchedCluster, one: usize, other: usize) -> [End; 2] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak suite: processes"]
 async fn worker_node_cut_from_the_leader_runs_its_work_and_serves() {
     let dir = tempfile::tempdir().expect("a folder");
     let workers = [worker(&[], vec![agent("echo", "dev-echo", 2)])];
@@ -129,6 +130,7 @@ async fn worker_node_cut_from_the_leader_runs_its_work_and_serves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak suite: processes"]
 async fn worker_nodes_cut_from_each_other_both_report_it_and_exchange_calls() {
     let dir = tempfile::tempdir().expect("a folder");
     let workers = [worker(&[], Vec::new()), worker(&[], vec![agent("echo", "dev-echo", 2)])];
@@ -181,6 +183,7 @@ async fn server_that_cannot_hear_a_leader_serves_every_shard_also_after_a_restar
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn worker_that_reaches_only_another_worker_rejects_a_revoked_token() {
     let dir = tempfile::tempdir().expect("a directory");
     let workers = [worker(&[], Vec::new()), worker(&[], Vec::new())];

@@ -13,11 +13,11 @@ use parking_lot::Mutex;
 use crate::council::decisions::{decided, motion};
 use crate::harness::{
     self, QUORATE, TIMEOUT, TestCluster, agent, cluster_spec, create_cluster, create_cluster_of,
-    create_sharded_cluster, log_lines, scale, start_all, until, until_async,
+    create_sharded_cluster, log_lines, metric, scale, start_all, until, until_async,
 };
 use crate::mounts::{FaultyBinary, Mount, need, signal};
 use quorate_cli::local::LocalCluster;
-use quorate_client::{Client, ClientError, StreamSession};
+use quorate_client::{Client, StreamSession};
 use quorate_types::council::Proposal;
 use quorate_types::kv::Value;
 use quorate_types::problem::ProblemKind;
@@ -253,6 +253,22 @@ fn fill(mount: &Mount) -> PathBuf {
     ballast
 }
 
+/// Uses up the space that a node's log had allocated before its disk filled. It writes a key, because
+/// new tasks are refused earlier.
+pub(crate) async fn fill_log(url: &str, token: &str) {
+    let http = harness::http();
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let put = http.put(format!("{url}/v1/kv/filler")).bearer_auth(token);
+        let response = put.body("x".repeat(60_000)).send().await.expect("a response");
+        let status = response.status();
+        if response.text().await.expect("a body").contains("disk is full") {
+            return assert_eq!(status, 429);
+        }
+        assert!(Instant::now() < deadline, "the log does not fill up: {status}");
+    }
+}
+
 /// Decisions move from the log to an archive, which needs its own space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn council_resumes_when_full_disks_are_freed() {
@@ -287,23 +303,15 @@ async fn full_disk_rejects_writes_until_freed() {
     let client = client(&cluster);
     let mut acked = vec![client.submit(spec(10)).await.expect("a reply").id];
     let ballast = fill(&mount);
-    let impatient = short_timeout_client(cluster.urls(), cluster.token());
-    let deadline = Instant::now() + TIMEOUT;
-    let refused = loop {
-        match impatient.submit_many((0..8).map(|_| spec(60_000)).collect()).await {
-            Ok(answers) => {
-                let ids = answers.into_iter().map(|answer| answer.expect("no error").id);
-                acked.extend(ids);
-            }
-            // A stalled machine can miss the short timeout.
-            Err(ClientError::Timeout { .. }) if Instant::now() < deadline => {}
-            Err(error) => break error,
-        }
-        assert!(acked.len() < 1_000, "the disk fills up");
-    };
-    let ClientError::Refused(problem) = &refused else { panic!("not a refusal: {refused}") };
-    assert_eq!(problem.kind, ProblemKind::Busy, "{refused}");
-    assert!(problem.detail.contains("disk is full"), "{refused}");
+    let is_noticed =
+        async || metric(&client, "quorate_disk_free_bytes").await.filter(|it| *it == 0);
+    until_async("a full disk", is_noticed).await;
+    let refused = client.submit(spec(10)).await.expect_err("no space for new tasks");
+    assert_eq!(refused.kind(), Some(ProblemKind::Full), "{refused}");
+
+    // Other writes go on until the log's allocated space is used up.
+    fill_log(&cluster.urls()[0], cluster.token()).await;
+
     // The last node that the client tries is down and gives no reason.
     let of_two = short_timeout_client(
         [cluster.urls(), vec!["http://127.0.0.1:1".to_owned()]].concat(),
@@ -484,6 +492,7 @@ async fn corrupt_log_is_repaired_from_peers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak suite: processes"]
 async fn corrupt_multi_group_log_is_repaired_from_peers() {
     rot_is_repaired(2).await;
 }

@@ -2,6 +2,6 @@
 
 pub(crate) mod clocks;
 mod cut_links;
-mod disks;
+pub(crate) mod disks;
 mod kills;
 mod sessions;

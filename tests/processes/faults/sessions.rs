@@ -88,6 +88,7 @@ async fn follow(client: &Client) -> Vec<(u32, u32, u32)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak suite: processes"]
 async fn fifty_senders_count_each_message_once_under_kills() {
     let layout = ShardLayout::new(2).expect("a layout");
     let shard_of = |name: &str| layout.group_of_session("default", name);
@@ -95,7 +96,6 @@ async fn fifty_senders_count_each_message_once_under_kills() {
     assert!(relays.filter(|shard| *shard != shard_of("total")).count() >= 5, "sends cross shards");
 
     let mut cluster = TestCluster::sharded(3, 2).await;
-    cluster.run("cluster feature-level raise");
     let client = cluster.connect();
     // With two URLs, the worker starts at the node that is killed first.
     cluster.targets.truncate(2);

@@ -23,7 +23,6 @@ pub(crate) fn create_cluster_of(
     spec: &LocalClusterSpec,
 ) -> LocalCluster {
     let cluster = create_cluster_with_own_caches(program.as_ref(), spec);
-    // Released binaries do not know the key.
     if program.as_ref() == Path::new(QUORATE) {
         share_compile_cache(cluster.dir());
     }
@@ -40,7 +39,7 @@ pub(crate) fn create_cluster_with_own_caches(
 
 /// Gives the nodes of all tests one compile cache. Compiling the same built-in plugins on every
 /// node would take a quarter of the tests' CPU time.
-fn share_compile_cache(dir: &Path) {
+pub(crate) fn share_compile_cache(dir: &Path) {
     let key = concat!("\ncache_dir = '", env!("CARGO_TARGET_TMPDIR"), "/compiled'");
     for folder in fs::read_dir(dir).expect("the cluster's directory").flatten() {
         let file = folder.path().join("node.toml");

@@ -22,6 +22,7 @@ use quorate_types::service::Consistency;
 use quorate_types::view::TaskView;
 use quorate_types::{TaskId, Term};
 use serde_json::Value;
+use tracing::Level;
 
 pub(crate) use self::binary::QUORATE;
 #[allow(unused_imports, reason = "each test uses its own part of the harness")]
@@ -116,6 +117,9 @@ pub(crate) fn client_with_timeout(
     token: &str,
     timeout: Duration,
 ) -> Client {
+    // Without a subscriber, the failures that tests cause on purpose would bypass the capture of output.
+    tracing_subscriber::fmt().with_test_writer().with_max_level(Level::WARN).try_init().ok();
+
     let options = ClientOptions { timeout, ..ClientOptions::new(urls, Some(token.to_owned())) };
     Client::new(options).expect("valid addresses")
 }
@@ -258,6 +262,11 @@ impl Program {
     pub(crate) fn end(&mut self) -> ExitStatus {
         until("the program ends", || self.exit_status())
     }
+}
+
+pub(crate) fn released_binary() -> String {
+    std::env::var("QUORATE_RELEASED_BINARY")
+        .expect("set QUORATE_RELEASED_BINARY to the path of the released `quorate`")
 }
 
 /// Polls until the closure returns a value, and panics on timeout.

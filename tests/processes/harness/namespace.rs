@@ -11,7 +11,7 @@ use super::TestCluster;
 /// A test's own namespace. It gives no access to the node's process or files.
 pub(crate) struct TestNamespace {
     pub(crate) name: String,
-    cluster: Arc<TestCluster>,
+    pub(crate) cluster: Arc<TestCluster>,
 }
 
 impl TestNamespace {

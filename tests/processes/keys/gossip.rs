@@ -3,7 +3,7 @@
 
 use quorate_client::{Client, GossipStream};
 use quorate_types::access::Role;
-use quorate_types::gossip::{GossipEntry, GossipWrite, SIBLINGS_MAX, VALUE_BYTES_MAX};
+use quorate_types::gossip::{Clock, GossipEntry, GossipWrite, SIBLINGS_MAX, VALUE_BYTES_MAX};
 use quorate_types::http::GossipOutcome;
 use quorate_types::problem::ProblemKind;
 use serde_json::{Value, json};
@@ -97,7 +97,8 @@ async fn siblings_and_clocks(nodes: &Nodes) {
 
 async fn batches_and_limits(nodes: &Nodes) {
     let client = nodes.client(3);
-    let writes = (0..=SIBLINGS_MAX).map(|number| GossipWrite::put("crowded", number.to_string()));
+    let writes = (0..=SIBLINGS_MAX)
+        .map(|number| GossipWrite::put("crowded", number.to_string()).replacing(Clock::default()));
     let results = client.gossip_batch(TEAM, writes.collect()).await.expect("a batch");
     let (last, accepted) = results.split_last().expect("results");
     assert!(accepted.iter().all(|result| matches!(result, GossipOutcome::Done(_))));
@@ -116,7 +117,7 @@ async fn batches_and_limits(nodes: &Nodes) {
 
     let oversized = "x".repeat(VALUE_BYTES_MAX + 1);
     for (line, body, status) in [
-        ("PUT /crowded", "more", 507),
+        ("PUT /crowded?clock=", "more", 507),
         ("PUT /k", oversized.as_str(), 413),
         ("PUT /k?clock=yesterday", "v", 400),
         ("PUT /k?clock=n1.1:18446744073709551615", "v", 400),
@@ -138,8 +139,10 @@ fn commands(nodes: &Nodes, log: std::path::PathBuf) {
         assert!(code == Some(0) && output.contains(expected), "{command}: {output}");
         output
     };
+    let old: Value = serde_json::from_str(&succeeds("put status/a new -o json", "")).expect("JSON");
     succeeds("put status/a idle", "clock");
-    succeeds("put status/a busy", "quorate gossip get status/a");
+    let outdated = format!("put status/a busy --clock {}", old["clock"].as_str().expect("text"));
+    succeeds(&outdated, "quorate gossip get status/a");
     succeeds("get status/a", "idle\nbusy\n");
     succeeds("ls status/", "idle | busy");
     let read: Value = serde_json::from_str(&succeeds("get status/a -o json", "")).expect("JSON");
@@ -156,6 +159,23 @@ fn commands(nodes: &Nodes, log: std::path::PathBuf) {
     assert_eq!(line()["values"], json!([]));
     let (code, output) = nodes.run(0, "get status/a");
     assert!(code != Some(0) && output.contains("does not exist"), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_put_at_a_node_replaces_the_first() {
+    let cluster = TestCluster::of(1).await;
+    let nodes = Nodes { urls: cluster.urls(), token: cluster.token().to_owned() };
+    let values = async || nodes.send(0, "GET /k", "").await.1["values"].take();
+    nodes.write(0, GossipWrite::put("k", "first")).await;
+
+    assert_eq!(nodes.run(0, "put k command").0, Some(0));
+    assert_eq!(values().await, json!([{"text": "command"}]));
+    nodes.send(0, "PUT /k", "route").await;
+    assert_eq!(values().await, json!([{"text": "route"}]));
+    nodes.send(0, "POST :batch", r#"{"writes": [{"key": "k", "value": "batch"}]}"#).await;
+    assert_eq!(values().await, json!([{"text": "batch"}]));
+    nodes.write(0, GossipWrite::put("k", "client")).await;
+    assert_eq!(values().await, json!([{"text": "client"}]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -179,18 +199,18 @@ async fn gossip_keys_work_on_every_node_with_and_without_a_quorum() {
         cluster.kill_node(server).expect("killed");
     }
     nodes.write(3, GossipWrite::put("k", "no servers")).await;
-    nodes.converge(WORKERS, "k", &["before", "no servers"]).await;
+    nodes.converge(WORKERS, "k", &["no servers"]).await;
 
     // One server returns with empty memory and no quorum. Its first write is not taken for its old one.
     cluster.start_node(0).expect("restarted");
-    nodes.write(0, GossipWrite::put("k", "restarted")).await;
-    nodes.converge([0, 3, 4], "k", &["before", "no servers", "restarted"]).await;
+    nodes.write(0, GossipWrite::put("k", "restarted").replacing(Clock::default())).await;
+    nodes.converge([0, 3, 4], "k", &["no servers", "restarted"]).await;
     nodes.converge([0], "many/999", &["v"]).await;
 
     // A worker returns, and learns the token from that server.
     cluster.kill_node(4).expect("killed");
     cluster.start_node(4).expect("restarted");
-    nodes.converge([4], "k", &["before", "no servers", "restarted"]).await;
+    nodes.converge([4], "k", &["no servers", "restarted"]).await;
     nodes.write(4, GossipWrite::delete("k")).await;
     nodes.converge([0, 3, 4], "k", &[]).await;
 }

@@ -169,6 +169,7 @@ async fn puts_apply_once_across_leader_kill() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn history_is_linearizable_when_leaders_are_killed() {
     check_history_under(LeaderFault::Kill).await;
 }

@@ -74,8 +74,7 @@ async fn numbered_write_applies_once_at_any_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn numbered_writes_take_no_idempotency_keys() {
     let cluster = TestCluster::of(1).await;
-    // The cap on blobs needs the same feature level as the offer.
-    cluster.run("quota set caps --max-idempotency-keys 1 --max-blob-bytes 1000");
+    cluster.run("quota set caps --max-idempotency-keys 1");
     let keyed = |key: &str| request(&cluster, 0, "PUT /v1/kv/a").header("Idempotency-Key", key);
     assert_eq!(send(keyed("first"), 200).await.headers()["quorate-sequence"], "1");
     send(keyed("second"), 429).await;

@@ -82,6 +82,7 @@ impl<'a> Cluster<'a> {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn members_change_and_a_removed_server_exits() {
     let Some(lan) = Lan::new(5) else { return };
     let (cluster, [one, _two, mut three]) = Cluster::set_up(&lan, 5);

@@ -24,17 +24,17 @@ fn await_worker(admin: &Host<'_>, worker: &Host<'_>, id: u64) {
     });
 }
 
-/// Starts a server with large values, and a worker node, whose label is only in its config file
-/// from then on.
+/// Starts a server with large values, and a worker node with a label.
 fn server_and_worker(server: &Host<'_>, worker: &Host<'_>) -> [Running; 2] {
     let first = server.serve(START);
     server.store_large_values();
-    let second = worker.serve(&format!("{} --label gpu=a100", join(server, "worker")));
+    let second = worker.serve(&join(server, "worker --label gpu=a100"));
     await_worker(server, worker, 2);
     [first, second]
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn three_machines_form_a_cluster_replace_a_node_and_recover() {
     let Some(lan) = Lan::new(4) else { return };
     let [first, second, third, laptop] = [0, 1, 2, 3].map(|index| Host::new(&lan, index));
@@ -80,6 +80,7 @@ fn three_machines_form_a_cluster_replace_a_node_and_recover() {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn worker_nodes_join_host_agents_and_are_removed() {
     let Some(lan) = Lan::new(3) else { return };
     let [server, worker, by_hand] = [0, 1, 2].map(|index| Host::new(&lan, index));
@@ -122,6 +123,7 @@ fn worker_nodes_join_host_agents_and_are_removed() {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn worker_node_joins_a_restored_cluster_with_a_fresh_token() {
     let Some(lan) = Lan::new(3) else { return };
     let [old, worker, new] = [0, 1, 2].map(|index| Host::new(&lan, index));
@@ -145,6 +147,7 @@ fn worker_node_joins_a_restored_cluster_with_a_fresh_token() {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn worker_node_finds_replaced_servers_with_a_fresh_token() {
     let Some(lan) = Lan::new(3) else { return };
     let [old, worker, new] = [0, 1, 2].map(|index| Host::new(&lan, index));
@@ -155,7 +158,7 @@ fn worker_node_finds_replaced_servers_with_a_fresh_token() {
     drop(first);
     new.run("quorate member remove 1");
 
-    let mut node = worker.serve(&join(&new, "worker"));
+    let mut node = worker.serve(&join(&new, "worker --label gpu=a100"));
     await_worker(&new, &worker, 2);
     node.stop();
     let _node = worker.serve(START);

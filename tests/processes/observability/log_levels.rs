@@ -41,6 +41,7 @@ async fn deploy_and_remove(client: &Client) {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn restarts_quick_removals_and_a_lost_quorum_log_only_real_problems() {
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = create_cluster(dir.path(), 3, Vec::new());

@@ -93,7 +93,7 @@ async fn every_subsystem_exports_well_formed_metrics() {
     let api = node.service();
     let before = samples(&api.metrics());
     let spec = TaskSpec { capabilities: vec!["nobody".to_owned()], ..TaskSpec::default() };
-    let submit = Request::Submit(vec![Submission::new(spec.into(), (1, 1, 1))]);
+    let submit = Request::Submit(vec![Submission::new(spec, (1, 1, 1))]);
     let Ok(Reply::Submitted(answers)) = api.request(submit, 60_000).await else {
         panic!("it leads by itself")
     };

@@ -56,6 +56,7 @@ async fn await_agents(env: &TestCluster, names: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn key_reaches_one_agent_from_every_node_and_in_a_replay() {
     let mut env = TestCluster::of(3).await;
 

@@ -275,6 +275,7 @@ async fn shadow_is_compared_then_promoted_and_rolled_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn misbehaving_policies_are_contained_reported_and_rolled_back() {
     let env = start(3, &[FAILS, FAILS]).await;
     let misbehaving = || PolicySource::Component(MISBEHAVING.into(), "misbehaving".to_owned());

@@ -116,6 +116,7 @@ async fn submit(client: Client, seen: Arc<Seen>, owner: usize) -> Vec<TaskId> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn policies_swap_under_load_and_no_request_fails() {
     let swaps = scale("QUORATE_SWAPS", 10);
     let mut env = start([0; 3]).await;

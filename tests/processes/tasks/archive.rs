@@ -93,12 +93,12 @@ async fn assert_intact(cluster: &TestCluster, node: usize, tasks: &[TaskView]) {
     assert!(listed.iter().eq(tasks.iter().rev()), "{listed:?}");
 }
 
-fn data(cluster: &TestCluster, node: usize) -> PathBuf {
+pub(super) fn data(cluster: &TestCluster, node: usize) -> PathBuf {
     cluster.path(&format!("node-{}/data", node + 1))
 }
 
 /// The paths of a server's packs within its data directory.
-fn packs(cluster: &TestCluster, node: usize) -> BTreeSet<PathBuf> {
+pub(super) fn packs(cluster: &TestCluster, node: usize) -> BTreeSet<PathBuf> {
     let root = data(cluster, node);
     let list =
         |dir: PathBuf| fs::read_dir(dir).expect("a folder").map(|it| it.expect("listed").path());
@@ -108,6 +108,7 @@ fn packs(cluster: &TestCluster, node: usize) -> BTreeSet<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn archived_tasks_survive_a_killed_leader_and_are_removed_by_label() {
     let mut cluster = cluster(3, 2, 1, "").await;
     let tasks = fill(&cluster).await;
@@ -138,6 +139,7 @@ async fn backup_without_blobs_restores_the_archive() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn damaged_pack_is_repaired_from_a_peer_or_reported() {
     let cluster = cluster(3, 1, 0, "").await;
     let tasks = fill(&cluster).await;
@@ -297,7 +299,7 @@ async fn listing_and_removal_go_on_past_a_lost_pack_and_say_so() {
     let last = tasks[TASKS - 1].id;
     cluster.exits("task ls --limit 100", 0, &["warning: skipped", "doctor", &last.to_string()]);
 
-    cluster.exits("task rm --label parity=1", 0, &["the filter skipped"]);
+    cluster.exits("task rm --label parity=1", 4, &["the filter skipped"]);
     cluster.exits(&format!("task get {last}"), 3, &[]);
     cluster.exits(&format!("task get {}", tasks[0].id), 4, &["valid copy"]);
 }

@@ -88,12 +88,13 @@ async fn keys_and_tasks_share_the_cap_on_blobs() {
     cluster.exits("quota ls", 0, &["1000 of 1000"]);
     cluster.run("kv del b");
     cluster.exits("quota ls", 0, &["400 of 1000"]);
-    cluster.run(&put_another);
 
-    // Released Rust clients send no version, and reject unknown caps.
+    // A request needs no header to get all caps.
     let request = http().get(format!("{}/v1/quotas/caps", cluster.urls()[0]));
     let response = request.bearer_auth(cluster.token()).send().await.expect("an answer");
     let view: Value = response.json().await.expect("JSON");
-    assert_eq!(view["quota"]["stored"], json!({ "keys": 9 }));
-    assert_eq!(view["usage"]["stored"], json!({ "keys": 1 }));
+    assert_eq!(view["quota"]["stored"], json!({ "keys": 9, "deployments": 2, "blob_bytes": 1000 }));
+    assert_eq!(view["usage"]["stored"]["blob_bytes"], 400);
+
+    cluster.run(&put_another);
 }

@@ -195,6 +195,7 @@ async fn planned_transfers_and_shutdown_do_not_extend_leases() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn killed_worker_goes_down_on_every_node_and_its_standby_takes_over() {
     let env = TestCluster::sharded(3, 1).await;
     env.run(r#"policy apply standard --slot failure --config {"agent-down-ms":5000}"#);
@@ -287,6 +288,7 @@ async fn hosted_standby_takes_over_the_durable_keys_of_its_primary() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn poison_task_dies_alone_and_can_be_retried_or_removed() {
     for shards in [1, 2] {
         poison_task_dies_alone(shards).await;

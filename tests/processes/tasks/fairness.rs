@@ -13,9 +13,7 @@ use quorate_types::view::LeaseGrant;
 use quorate_types::{Payload, TaskId, TaskSpec, TaskState};
 use tokio::task::JoinSet;
 
-use crate::harness::{
-    TestCluster, external_worker, finished, leader_index, metric, until, until_async,
-};
+use crate::harness::{TestCluster, external_worker, finished, leader_index, metric, until_async};
 
 fn keyed(key: &str) -> TaskSpec {
     TaskSpec { capabilities: vec!["work".into()], ..TaskSpec::default() }.with_fairness_key(key)
@@ -165,6 +163,33 @@ async fn quota_is_set_explained_and_lifted_while_tasks_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn limit_that_four_shards_would_exceed_is_refused() {
+    let cluster = TestCluster::sharded(1, 4).await;
+    for flags in [
+        "--queue q --running 1",
+        "--running 10",
+        "--waiting 3",
+        "--rate 1/m",
+        "--rate 20/s --burst 2",
+        "--max-locks 1",
+    ] {
+        cluster.exits(&format!("quota set one {flags}"), 2, &["use a multiple of 4"]);
+    }
+
+    let request = crate::harness::http().put(format!("{}/v1/quotas/one", cluster.urls()[0]));
+    let request = request.bearer_auth(cluster.token()).json(&serde_json::json!({ "running": 1 }));
+    assert_eq!(request.send().await.expect("an answer").status(), 400);
+
+    let setup = b"[[quota]]\nname = 'a'\nrunning = 4\n[[quota]]\nname = 'b'\nrunning = 1\n";
+    let file = crate::harness::write_file(cluster.dir(), "setup.toml", setup);
+    cluster.exits(&format!("apply -f {file}"), 2, &["use a multiple of 4"]);
+    assert_eq!(cluster.client.quotas("default", Linearizable).await.expect("a list").quotas, []);
+
+    cluster.run("quota set each --key * --running 1");
+    cluster.run("quota set four --running 4");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn quota_on_a_key_within_a_queue_leaves_its_other_queues_alone() {
     let cluster = TestCluster::sharded(1, 2).await;
     cluster.exits("quota set calls --queue api --key account/* --running 1", 0, &["api"]);
@@ -214,9 +239,6 @@ async fn idempotency_key_finds_its_one_task_whatever_the_fairness_key() {
 #[tokio::test(flavor = "multi_thread")]
 async fn simultaneous_submissions_of_an_idempotency_key_make_one_task() {
     let cluster = TestCluster::sharded(3, 3).await;
-    until("the newest level", || {
-        (cluster.try_run("cluster feature-level raise").0 == Some(0)).then_some(())
-    });
     // Each server leads one shard. A transfer also pins the leader, whose change would end reservations.
     for shard in 1..=3 {
         cluster.run(&format!("cluster leader transfer --to {shard} --group {shard}"));
@@ -245,7 +267,7 @@ async fn demand_has_30_seconds_of_an_unused_rate() {
     submit(&cluster.client, &keyed("tenant"), 500).await;
 
     for scope in ["--queue default", "--key tenant", ""] {
-        cluster.run(&format!("quota set api {scope} --rate 600/m"));
+        cluster.run(&format!("quota set api --unset queue,key {scope} --rate 600/m"));
         let listed: serde_json::Value =
             serde_json::from_str(&cluster.run("queue ls -o json")).expect("JSON");
         assert_eq!(listed["queues"][0]["demand"], 301, "{scope}");

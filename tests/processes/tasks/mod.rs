@@ -2,6 +2,7 @@
 
 mod archive;
 mod caps;
+mod dead_letters;
 mod delivery;
 mod fairness;
 mod queues;

@@ -25,7 +25,7 @@ async fn start() -> TestCluster {
     })
     .await;
     let client = cluster.at(WORKER);
-    until_async("the cluster is at the newest feature level", async || {
+    until_async("the worker node reads queues", async || {
         client.queue(&ScopedName::new("default", "default"), READ).await.ok()
     })
     .await;

@@ -11,6 +11,7 @@ fn manual(file: &str) -> PathBuf {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn complete_flow_runs_from_start_to_healing() {
     if !has_programs(&["curl", "pgrep"]) {
         return;

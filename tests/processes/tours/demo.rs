@@ -52,6 +52,7 @@ fn number(summary: &Value, key: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn leader_kill_and_policy_swap_lose_nothing() {
     loses_nothing(&[]);
 }

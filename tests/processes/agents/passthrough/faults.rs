@@ -1,13 +1,20 @@
 //! Upstreams that fail, stall, cut their responses or are down.
 
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use reqwest::{Method, Response, Version};
+use serde_json::Value;
 use tokio::task::{JoinHandle, block_in_place};
 
 use super::mock::Mock;
-use super::{exit_code, logged, proxy, request, send, served, status_and_text, times_logged};
-use crate::harness::{Program, TestCluster, assert_mentions, until_async};
+use super::{
+    entry_url, exit_code, logged, proxy, request, send, served, status_and_text, times_logged,
+};
+use crate::harness::{Program, TestCluster, assert_mentions, http, until_async};
 
 const UNAVAILABLE: &str = "the upstream is unavailable";
 
@@ -228,4 +235,126 @@ pub(super) async fn upstream_that_answers_requests_outlasts_a_silent_health_page
     }
     second_check.answer(200, "").await;
     assert_eq!(times_logged(&proxy, UNAVAILABLE), 1);
+}
+
+pub(super) async fn call_token_gets_no_cause_of_a_failure(cluster: &TestCluster) {
+    const CAUSE: &str = "password=hunter2";
+
+    let (mut mock, _proxy) = served(cluster, "private", "");
+    let capabilities = ["private".to_owned()];
+    let issued = cluster.client.create_call_token("private", &capabilities, &[], None).await;
+    let token = issued.expect("a token").token;
+    let post = |path: &str, token: &str| {
+        http().post(format!("{}/v1/{path}", entry_url(cluster))).bearer_auth(token)
+    };
+    let assert_hidden = |text: &str| {
+        let problem: Value = serde_json::from_str(text).expect("a problem");
+        assert_eq!(problem["code"], "agent", "{text}");
+        assert!(problem["trace"].is_string(), "{text}");
+        assert!(!text.contains(CAUSE) && !text.contains("upstream"), "{text}");
+    };
+
+    let sent = send(post("call/private", cluster.token()));
+    mock.next().await.answer(400, CAUSE).await;
+    assert_mentions(&status_and_text(sent).await.1, &[CAUSE]);
+
+    for path in ["call/private", "call/private?stream=true"] {
+        let sent = send(post(path, &token));
+        mock.next().await.answer(400, CAUSE).await;
+        assert_hidden(&status_and_text(sent).await.1);
+    }
+    assert_mentions(&std::fs::read_to_string(cluster.log_file(0)).expect("a log"), &[CAUSE]);
+
+    // A failure after the first chunk is an event of the reply.
+    let sent = send(post("call/private", &token).header("quorate-reply", "events"));
+    let mut received = mock.next().await;
+    received.begin("first").await;
+    let response = sent.await.expect("no panic");
+    drop(received);
+    let events = response.text().await.expect("a body");
+    let (_chunks, problem) = events.split_once("event: problem\ndata: ").expect("a problem");
+    assert_hidden(problem);
+
+    let sent = send(post("http/private", &token));
+    drop(mock.next().await);
+    assert_hidden(&status_and_text(sent).await.1);
+
+    let sent = send(post("http/private", &token));
+    mock.next().await.answer(400, CAUSE).await;
+    assert_eq!(status_and_text(sent).await, (400, CAUSE.to_owned()));
+}
+
+pub(super) async fn last_refusal_may_be_repeated(cluster: &TestCluster) {
+    let (mut mock, _proxy) = served(cluster, "overloaded", "--retry-on 529");
+
+    for (status, advice) in [(529, None), (500, Some("false"))] {
+        let sent = send(request(cluster, Method::POST, "overloaded"));
+        mock.next().await.answer(status, "not now").await;
+
+        let response = sent.await.expect("no panic");
+        let header = response.headers().get("x-should-retry");
+        assert_eq!(response.status(), status);
+        assert_eq!(header.map(|value| value.to_str().expect("text")), advice);
+    }
+}
+
+/// More than the socket buffers hold.
+const LARGE_BYTES: usize = 6 << 20;
+
+/// Starts a server that sends `response` and closes, while the proxy is still writing the body.
+/// Returns its URL and the count of its requests.
+fn impatient_server(response: &'static str) -> (String, Arc<AtomicUsize>) {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let url = format!("http://{}", listener.local_addr().expect("an address"));
+    let requests = Arc::new(AtomicUsize::new(0));
+
+    let count = Arc::clone(&requests);
+    std::thread::spawn(move || {
+        for mut socket in listener.incoming().map_while(Result::ok) {
+            let mut reader = BufReader::new(&socket);
+            // The proxy's check for a listener sends no request.
+            if !reader.by_ref().lines().map_while(Result::ok).any(|line| line.is_empty()) {
+                continue;
+            }
+
+            // The point at which the server stops reading varies.
+            let mut start = vec![0; (count.fetch_add(1, Ordering::Relaxed) % 4) << 18];
+            reader.read_exact(&mut start).expect("the start of the body");
+            socket.write_all(response.as_bytes()).expect("an open connection");
+        }
+    });
+    (url, requests)
+}
+
+pub(super) async fn early_refusal_moves_a_large_post_on(cluster: &TestCluster) {
+    const REFUSAL: &str = "HTTP/1.1 429 Too Many Requests\r\ncontent-length: 4\r\n\r\nfull";
+    let (url, refusals) = impatient_server(REFUSAL);
+    let _first = proxy(cluster, "early", &url, "--name full --retry-on 429");
+    let post = || send(request(cluster, Method::POST, "early").body(vec![b'x'; LARGE_BYTES]));
+
+    // The response and the failed write race, so one request proves little.
+    for _request in 0..12 {
+        assert_eq!(status_and_text(post()).await, (429, "full".to_owned()));
+    }
+
+    block_in_place(|| cluster.run("policy apply round-robin --capability early"));
+    let (mut mock, _second) = served(cluster, "early", "--name free");
+    for _request in 0..12 {
+        let sent = post();
+        let mut received = mock.next().await;
+        assert_eq!(received.body.len(), LARGE_BYTES);
+        received.answer(200, "taken").await;
+        assert_eq!(status_and_text(sent).await, (200, "taken".to_owned()));
+    }
+    assert!(refusals.load(Ordering::Relaxed) > 12, "no request met the full server first");
+}
+
+pub(super) async fn early_close_without_a_response_is_final(cluster: &TestCluster) {
+    let (url, requests) = impatient_server("");
+    let _proxies = ["--name one", "--name two"]
+        .map(|name| proxy(cluster, "silent", &url, &format!("{name} --retry-on 429")));
+
+    let sent = send(request(cluster, Method::POST, "silent").body(vec![b'x'; LARGE_BYTES]));
+    assert_final_error(sent, "the upstream did not complete its response").await;
+    assert_eq!(requests.load(Ordering::Relaxed), 1);
 }

@@ -131,6 +131,17 @@ pub(super) async fn drain_is_bounded(cluster: &TestCluster) {
     }
 }
 
+pub(super) async fn replaced_proxy_yields(cluster: &TestCluster) {
+    let (_old, mut old_proxy) = served(cluster, "twins", "--name twin");
+    let (mut new, _new_proxy) = served(cluster, "twins", "--name twin");
+
+    assert_eq!(exit_code(&mut old_proxy).await, Some(0));
+
+    let sent = send(request(cluster, Method::POST, "twins"));
+    new.next().await.answer(200, "new").await;
+    assert_eq!(status_and_text(sent).await, (200, "new".to_owned()));
+}
+
 pub(super) async fn limited_token_serves_its_namespace(cluster: &TestCluster) {
     let created = cluster.run("token create shop --role worker -n shop -o json");
     // A note on standard error follows the document.

@@ -1,9 +1,13 @@
 //! Policies that read a request's body and its caller, and servers that refuse requests.
 
+use std::io::Write as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use parking_lot::Mutex;
+use quorate_types::Digest;
 use quorate_wasm::builtin::testing::{BY_MODEL, FRAGILE, OWN_FIRST, RESERVED};
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
@@ -18,6 +22,7 @@ use crate::harness::{
 const LLAMA: &str = "meta-llama/Llama-3.1-8B";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn policies_see_requests_and_responses() {
     let cluster = TestCluster::of(1).await;
     for (capability, component, flags) in [
@@ -25,7 +30,7 @@ async fn policies_see_requests_and_responses() {
         ("restart", BY_MODEL, ""),
         ("backup", OWN_FIRST, ""),
         ("reserved", RESERVED, ""),
-        ("fragile", FRAGILE, "--on-error reject --soak 10m"),
+        ("fragile", FRAGILE, "--soak 10m"),
     ] {
         let file = write_file(&cluster.path(""), &format!("{capability}.wasm"), component);
         cluster.run(&format!("policy apply {file} --capability {capability} {flags}"));
@@ -46,6 +51,8 @@ async fn policy_that_rejects_too_much_is_rolled_back() {
     let cluster = TestCluster::of(1).await;
     let _server = Server::start(&cluster, "llm", "gpu", "--label model=a", 200);
     let file = write_file(&cluster.path(""), "by-model.wasm", BY_MODEL);
+    let first = write_file(&cluster.path(""), "first.wasm", RESERVED);
+    cluster.run(&format!("policy apply {first}"));
     cluster.run(&format!("policy apply {file} --soak 10m --rollback-if refused>5%"));
 
     let is_rolled_back = async || {
@@ -57,15 +64,66 @@ async fn policy_that_rejects_too_much_is_rolled_back() {
     until_async("a rollback", is_rolled_back).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn encoded_request_reaches_its_model_unchanged_or_gets_a_clear_error() {
+    let cluster = TestCluster::of(1).await;
+    let file = write_file(&cluster.path(""), "by-model.wasm", BY_MODEL);
+    cluster.run(&format!("policy apply {file} --capability llm"));
+    let servers = ["a", "b"]
+        .map(|name| (name, Server::start(&cluster, "llm", name, &format!("-l model={name}"), 200)));
+    let encoded = |capability, encoding: &str, body: &[u8]| {
+        post(&cluster, capability).header("content-encoding", encoding).body(body.to_vec())
+    };
+
+    // The second body is sent in a frame but exceeds one once decoded, and the third is streamed.
+    let mut noise = String::new();
+    while noise.len() < 3 << 20 {
+        noise += &Digest::of(&noise.len().to_be_bytes()).to_string();
+    }
+    for prompt in ["hello", &" ".repeat(2 << 20), &noise] {
+        for (name, server) in &servers {
+            let body = gzip(format!(r#"{{"prompt": "{prompt}", "model": "{name}"}}"#).as_bytes());
+            assert_eq!(ask(encoded("llm", "gzip", &body)).await, (200, (*name).to_owned()));
+            assert!(server.bodies.lock().last() == Some(&body), "it is unchanged");
+        }
+    }
+
+    // More requests than a node decodes at once.
+    let small = gzip(br#"{"model": "a"}"#);
+    for sent in Vec::from_iter((0..20).map(|_request| send(encoded("llm", "gzip", &small)))) {
+        assert_eq!(status_and_text(sent).await, (200, "a".to_owned()));
+    }
+
+    let padded = [small.clone(), gzip(&vec![b' '; 1 << 20]).repeat(32)].concat();
+    let _other = Server::start(&cluster, "plain", "other", "", 200);
+    for (encoding, body, status, cause) in [
+        ("br", &small[..], 415, "cannot decode the Content-Encoding `br`"),
+        ("gzip", &small[..small.len() - 1], 400, "does not match its Content-Encoding"),
+        ("gzip", &padded, 413, "exceeds 32 MiB once decoded"),
+    ] {
+        let (answered, problem) = ask(encoded("llm", encoding, body)).await;
+        assert!(answered == status && problem.contains(cause), "{answered}: {problem}");
+        // A policy that reads no values leaves the body to the server.
+        assert_eq!(ask(encoded("plain", encoding, body)).await, (200, "other".to_owned()));
+    }
+    assert_eq!(servers.map(|(_name, server)| server.requests()), [23, 3]);
+}
+
+fn gzip(body: &[u8]) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(body).expect("memory");
+    encoder.finish().expect("memory")
+}
+
 /// A server that answers every request with one status and its own name.
-struct Server {
+pub(super) struct Server {
     bodies: Arc<Mutex<Vec<Vec<u8>>>>,
     _task: JoinSet<()>,
     proxy: Program,
 }
 
 impl Server {
-    fn start(
+    pub(super) fn start(
         cluster: &TestCluster,
         capability: &str,
         name: &str,
@@ -93,11 +151,11 @@ impl Server {
     }
 }
 
-fn post(cluster: &TestCluster, capability: &str) -> RequestBuilder {
+pub(super) fn post(cluster: &TestCluster, capability: &str) -> RequestBuilder {
     request(cluster, Method::POST, capability)
 }
 
-async fn ask(request: RequestBuilder) -> (u16, String) {
+pub(super) async fn ask(request: RequestBuilder) -> (u16, String) {
     status_and_text(send(request)).await
 }
 
@@ -127,7 +185,7 @@ async fn request_reaches_its_model_or_is_rejected(cluster: &TestCluster) {
     for request in [
         post(cluster, "models").body("not JSON"),
         post(cluster, "models").body(r#"{"model": "sql", "model": "qwen3:8b"}"#),
-        post(cluster, "models").body(r#"{"model": "sql"}"#).header("content-encoding", "br"),
+        post(cluster, "models").body(gzip(b"not JSON")).header("content-encoding", "gzip"),
         post(cluster, "models").body(deep),
     ] {
         assert_eq!(ask(request).await.0, 400);
@@ -214,7 +272,7 @@ async fn trap_fails_only_its_own_request(cluster: &TestCluster) {
     assert!(!history.contains("rolled"), "{history}");
     let plain =
         block_in_place(|| cluster.run("policy apply weighted --capability fragile --force"));
-    assert_mentions(&plain, &["the active version has `--on-error reject`"]);
+    assert_mentions(&plain, &["this one falls back"]);
 }
 
 async fn retry_after_may_be_a_date_and_the_body_may_stall(cluster: &TestCluster) {

@@ -12,25 +12,10 @@ use tokio::net::TcpStream;
 
 use super::lifecycle::open_stream;
 use super::mock::{Mock, Received};
-use super::{agents_of, entry_url, proxy_with, request, served};
+use super::{agents_of, entry_url, exit_code, proxy_with, request, served, times_logged};
 use crate::harness::{
-    TIMEOUT, TestCluster, create_cluster, http, send_signal, until_async, write_file,
+    TIMEOUT, TestCluster, http, log_lines_with, send_signal, until_async, write_file,
 };
-
-/// Servers whose drain outlasts any delay of the test.
-async fn cluster_of(nodes: u8) -> TestCluster {
-    TestCluster::launch(|dir| {
-        let cluster = create_cluster(dir, nodes, Vec::new());
-        for node in 1..=nodes {
-            let file = dir.join(format!("node-{node}/node.toml"));
-            let text = std::fs::read_to_string(&file).expect("a config file");
-            let text = text.replacen("[node]", "[node]\ndrain_timeout_s = '1h'", 1);
-            std::fs::write(&file, text).expect("writable");
-        }
-        cluster
-    })
-    .await
-}
 
 async fn home_of_proxy(cluster: &TestCluster) -> NodeId {
     agents_of(cluster, "model").await[0].detail.agent.spec.node
@@ -64,8 +49,9 @@ async fn finish((mut received, response): (Received, Response)) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn stream_outlives_the_restart_of_its_proxys_node() {
-    let mut cluster = cluster_of(3).await;
+    let mut cluster = TestCluster::of(3).await;
     let mut mock = Mock::start();
     // Callers enter at the third node.
     let urls = cluster.urls()[..2].join(",");
@@ -114,13 +100,38 @@ async fn stream_outlives_the_restart_of_its_proxys_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_node_finishes_a_stream_before_it_stops() {
-    let mut cluster = cluster_of(1).await;
+    let mut cluster = TestCluster::of(1).await;
     let (mut mock, _proxy) = served(&cluster, "model", "");
     let stream = open_stream(&cluster, &mut mock, "model").await;
 
     begin_stop(&cluster, 0).await;
     finish(stream).await;
     await_exit(&mut cluster, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
+async fn long_reply_outlasts_the_stop_of_its_proxy_and_of_its_node() {
+    let (mut stopping, staying) = tokio::join!(TestCluster::of(1), TestCluster::of(1));
+    let (mut first, _first_proxy) = served(&stopping, "model", "");
+    let (mut second, mut proxy) = served(&staying, "model", "");
+    let through_node = open_stream(&stopping, &mut first, "model").await;
+    let through_proxy = open_stream(&staying, &mut second, "model").await;
+
+    begin_stop(&stopping, 0).await;
+    proxy.signal("TERM");
+    // Each logs its progress every five seconds.
+    until_async("both have waited for half a minute", async || {
+        let of_node = log_lines_with(stopping.log_file(0), "waiting for running work").len();
+        let of_proxy = times_logged(&proxy, "waiting for running requests");
+        (of_node >= 6 && of_proxy >= 6).then_some(())
+    })
+    .await;
+
+    finish(through_node).await;
+    finish(through_proxy).await;
+    await_exit(&mut stopping, 0).await;
+    assert_eq!(exit_code(&mut proxy).await, Some(0));
 }
 
 /// Sends a request on a connection that stays open, and returns the head of the response.
@@ -146,8 +157,9 @@ async fn exchange(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn stopping_node_answers_a_late_request_on_an_idle_connection() {
-    let mut cluster = cluster_of(3).await;
+    let mut cluster = TestCluster::of(3).await;
     let (mut mock, _proxy) = served(&cluster, "model", "");
     let address = entry_url(&cluster).replace("http://", "");
     let mut socket = BufReader::new(TcpStream::connect(address).await.expect("a node"));

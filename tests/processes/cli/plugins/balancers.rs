@@ -315,6 +315,7 @@ fn javascript_keeps_exact_keys_in_a_map() {
 #[ignore = "soak suite: toolchains"]
 fn javascript_project_of_the_first_interface_still_gets_numbers() {
     let source = guest("sessions/0.1.0/balancing.js");
-    let wit = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../wit/balancer/balancing.wit");
+    let wit =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../adapters/wasm/src/policy/abi/v0_1.wit");
     assert_keeps_sessions(&[(&source, "balancing.js"), (&wit, "wit/balancing.wit")], 53, SLOTS);
 }

@@ -87,7 +87,7 @@ async fn routes_to_the_cheapest(lang: &str, file: &str) {
     let flags = if lang == "go" { "--allow-slow" } else { "" };
     run_slow(&cluster, &dir, &format!("policy apply cheapest.wasm --capability shop {flags}"));
 
-    // Worker nodes compile the policy after it is applied, and route natively until then.
+    // Worker nodes compile the policy after it is applied, and hold its calls until then.
     let mut workers = JoinSet::new();
     workers.spawn(seller(&in_a, "silent", "0").run_until(std::future::pending()));
     await_route(&in_a, &["silent"], DECLINED).await;

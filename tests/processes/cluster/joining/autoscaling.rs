@@ -58,7 +58,7 @@ fn workers_leave_on_exit_only_when_told_to_and_servers_never() {
         assert_eq!(worker.end().code(), Some(0), "{}", machine.read("w.log"));
     };
 
-    let (token, _id) = machine.invite("--role worker");
+    let (token, _id) = machine.invite("--role worker --unrestricted");
     run_worker(&["--join", &token], 2);
     run_worker(&["--leave-on-exit"], 2);
     assert_eq!(members(), Some(1));

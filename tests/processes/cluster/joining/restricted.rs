@@ -23,7 +23,7 @@ fn restricted_worker_serves_its_namespace_and_refuses_even_the_admin_anything_el
     let _server = machine.start(&a, &[], 1);
     for (flags, cause) in [
         ("--restricted", "add --role worker"),
-        ("--role worker --label gpu=a100", "--restricted"),
+        ("--role worker --unrestricted --label gpu=a100", "for restricted workers"),
         ("--role worker --restricted --host host:7400", "invalid host"),
     ] {
         assert_mentions(
@@ -31,8 +31,7 @@ fn restricted_worker_serves_its_namespace_and_refuses_even_the_admin_anything_el
             &[cause],
         );
     }
-    let (token, _id) =
-        machine.invite("--role worker --restricted --namespace team --label gpu=a100");
+    let (token, _id) = machine.invite("--role worker --namespace team --label gpu=a100");
     let restriction = json!({ "namespaces": ["team"], "labels": { "gpu": "a100" }, "hosts": [] });
     assert_eq!(machine.run("cluster invite ls")["invitations"][0]["restriction"], restriction);
     let flags = ["--join", &token, "--label", "gpu=forged"];
@@ -97,7 +96,7 @@ fn existing_worker_is_audited_and_can_be_restricted() {
     let machine = Machine::new();
     let [a, w] = ["a", "w"].map(Flags::new);
     let _server = machine.start(&a, &[], 1);
-    let (token, _id) = machine.invite("--role worker");
+    let (token, _id) = machine.invite("--role worker --unrestricted");
     let _worker = machine.start(&w, &["--join", &token, "--label", "zone=b"], 2);
     machine.at(&w, "token create early --role viewer").expect("a worker keeps its released rights");
     let entry = machine.run("audit ls")[0].take();
@@ -116,7 +115,7 @@ fn existing_worker_is_audited_and_can_be_restricted() {
     assert_eq!(restricted["restriction"]["labels"], json!({ "zone": "b" }));
     assert!(!is_advised());
     let unchanged = machine.output_with("member restrict 2", &[("QUORATE_NAMESPACE", "a")]);
-    assert_mentions(&String::from_utf8_lossy(&unchanged.stderr), &["does not restrict a node"]);
+    assert_mentions(&String::from_utf8_lossy(&unchanged.stderr), &["QUORATE_NAMESPACE is `a`"]);
     machine.at(&w, "kv put app/key value -n b").expect("allowed");
     machine.at(&w, "gossip put key value -n b").expect("allowed");
     let (url, ca) = (format!("https://{}", w.api), machine.path("a/ca.pem"));

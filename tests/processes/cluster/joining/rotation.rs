@@ -146,7 +146,7 @@ fn rotation_under_load_survives_a_killed_node_in_each_phase() {
     let restart = |index: usize| Some(machine.start(&nodes[index], &[], index as u64 + 1));
     let mut running: Vec<Option<Program>> = vec![restart(0)];
     let (servers, _id) = machine.invite("--uses 9");
-    let (trusted, _id) = machine.invite("--role worker");
+    let (trusted, _id) = machine.invite("--role worker --unrestricted");
     let (restricted, _id) = machine.invite("--role worker --restricted --uses 9");
     for (id, token) in (2..).zip([&servers, &servers, &trusted, &restricted]) {
         running.push(Some(machine.start(&nodes[running.len()], &["--join", token], id)));
@@ -258,7 +258,9 @@ fn mounted_secret_is_rotated_from_a_file_while_a_server_is_offline() {
     let nodes = ["a", "b", "c"].map(Flags::new);
     let seeds = nodes.each_ref().map(|node| node.listen.as_str()).join(",");
     let flags = ["--secret-file", &mounted, "--seed", &seeds, "--first", "a"];
-    let [a, _b, c] = [0, 1, 2].map(|index| machine.start(&nodes[index], &flags, index as u64 + 1));
+    // The nodes start one by one, so that their ids are known.
+    let a = machine.start(&nodes[0], &["--secret-file", &mounted], 1);
+    let [_b, c] = [1, 2].map(|index| machine.start(&nodes[index], &flags, index as u64 + 1));
     machine.wait_for_voters(3);
     machine.wait_for_rotation(3);
     let old = machine.credentials("a");
@@ -311,6 +313,7 @@ fn mounted_secret_is_rotated_from_a_file_while_a_server_is_offline() {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn abort_keeps_the_old_secret_and_an_older_backup_revives_no_credentials() {
     let machine = Machine::new();
     let nodes = [Flags::new("a")];
@@ -370,6 +373,7 @@ impl Machine {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn keyring_survives_a_restore_when_the_config_has_a_bare_name() {
     let machine = Machine::new();
     let nodes = [Flags::new("a")];
@@ -424,7 +428,8 @@ fn returning_nodes_refuse_a_retired_token_once_they_reach_a_peer_without_a_quoru
     let (servers, _id) = machine.invite("--uses 2");
     let peer = machine.start(&b, &["--join", &servers], 2);
     let server = machine.start(&c, &["--join", &servers], 3);
-    let worker = machine.start(&w, &["--join", &machine.invite("--role worker").0], 4);
+    let worker =
+        machine.start(&w, &["--join", &machine.invite("--role worker --unrestricted").0], 4);
     machine.wait_for_rotation(4);
     let old = machine.credentials("a");
     let await_peer = |node: &Flags| {
