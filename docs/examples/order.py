@@ -7,7 +7,7 @@ import asyncio
 
 from quorate import AsyncClient, Cancelled, ChildFailed, Job, PermanentError, Worker
 
-worker = Worker(on_failure="pause")
+worker = Worker()
 
 
 @worker.task("order")
@@ -62,7 +62,7 @@ async def main() -> None:
         task = await client.submit("order", "lamp")
         while not (await client.task(task)).waiting:
             await asyncio.sleep(0.1)
-        await client.cancel(task, grace=60)
+        await client.cancel(task)
         print(f"lamp: {(await client.wait(task)).state}")
     worker.stop()
     await serving

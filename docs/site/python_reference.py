@@ -11,7 +11,13 @@ from pathlib import Path
 from pages import ROOT, slug
 
 SOURCE = ROOT / "host/clients/python/src"
-MODULES = ["quorate", "quorate.testing", "quorate.langgraph", "quorate.pydantic_ai"]
+MODULES = [
+    "quorate",
+    "quorate.testing",
+    "quorate.langgraph",
+    "quorate.openai_agents",
+    "quorate.pydantic_ai",
+]
 # These come first, and the other names follow in alphabetical order.
 MAIN = ["Client", "AsyncClient", "Worker", "Job", "SessionState", "Session", "AsyncSession"]
 WIDTH = 88

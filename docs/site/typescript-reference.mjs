@@ -12,7 +12,7 @@ const PACKAGE = join(ROOT, "host/clients/typescript");
 const TOOLS = join(ROOT, "target/linters/node_modules");
 const ts = createRequire(import.meta.url)(join(TOOLS, "typescript"));
 
-const MODULES = { quorate: "index", "quorate/testing": "testing" };
+const MODULES = { quorate: "index", "quorate/testing": "testing", "quorate/ai": "ai/index" };
 // These come first, and the other names follow in alphabetical order.
 const MAIN = ["Client", "Worker", "Job", "RunningJob", "Workflow", "TaskJob", "EmittingJob", "SessionJob", "Session"];
 const WIDTH = 88;

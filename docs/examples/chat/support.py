@@ -25,7 +25,7 @@ expert = Agent(
     instructions="Apply this policy in one sentence: damaged goods are refunded within 30 days.",
     capabilities=[QuorateDurability()],
 )
-worker = Worker(version=os.environ.get("VERSION", "dev"), on_failure="pause", concurrency=32)
+worker = Worker(concurrency=32)
 
 
 @support.tool_plain

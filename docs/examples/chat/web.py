@@ -53,7 +53,8 @@ async def ticket(
         # Each approval has its own signal, whose name is unknown until the agent asks.
         issued = await session.ticket(ttl=TICKET_TTL, allow=[], signals=[approval])
     else:
-        issued = await session.ticket(ttl=TICKET_TTL, allow=["events", "send", "stop"])
+        # `queued` shows every unfinished message. This server sends none of its own.
+        issued = await session.ticket(ttl=TICKET_TTL, allow=["events", "queued", "send", "stop"])
 
     # Behind a proxy, return the proxy's URL instead of the nodes'.
     members = (await client.request("GET", "/v1/members"))["members"]

@@ -11,7 +11,7 @@ from embedding import embed
 
 from quorate import Job, Worker
 
-worker = Worker(on_failure="pause", concurrency=2)
+worker = Worker(concurrency=2)
 
 
 @worker.task("index")
