@@ -16,6 +16,8 @@ pub(super) struct Deploys {
     pub(super) session: Session,
     pub(super) effects: Effects,
     running: JoinSet<()>,
+    /// The number of workers so far.
+    started: u32,
     /// Dropping this makes the running worker drain.
     drain: Option<oneshot::Sender<()>>,
     pub(super) namespace: TestNamespace,
@@ -27,7 +29,15 @@ impl Deploys {
         let client = namespace.connect();
         let session = client.session("chat", "customer-42").in_namespace(&namespace.name);
         let effects = Effects::default();
-        Self { client, session, effects, running: JoinSet::new(), drain: None, namespace }
+        Self {
+            client,
+            session,
+            effects,
+            running: JoinSet::new(),
+            started: 0,
+            drain: None,
+            namespace,
+        }
     }
 
     pub(super) fn worker<F>(&self, version: &str, turn: fn(Job, String, Effects) -> F) -> Worker
@@ -49,7 +59,8 @@ impl Deploys {
         self.replace(self.worker(version, turn)).await;
     }
 
-    /// Starts a worker once the previous one has left.
+    /// Starts a worker once the previous one has left, and waits until it has registered. Skipping
+    /// time any sooner would skip none of its retries.
     pub(super) async fn replace(&mut self, worker: Worker) {
         let (drain, is_draining) = oneshot::channel();
         self.drain = Some(drain);
@@ -57,8 +68,17 @@ impl Deploys {
             left.expect("a clean exit");
         }
 
+        self.started += 1;
+        let name = format!("{}-worker-{}", self.namespace.name, self.started);
+        let worker = worker.name(&name);
         let shutdown = async { drop(is_draining.await) };
         self.running.spawn(async { worker.run_until(shutdown).await.expect("a valid worker") });
+
+        until_async("a registration", async || {
+            let agents = self.client.agents(&[], Linearizable).await.expect("the agents");
+            agents.into_iter().find(|agent| agent.spec.name == name)
+        })
+        .await;
     }
 
     pub(super) async fn send(&self, message: &str) -> TaskId {

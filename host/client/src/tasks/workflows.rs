@@ -287,7 +287,8 @@ impl Client {
     /// For tests: lets `duration` pass at once for the sleeps, signal timeouts and retries of a
     /// namespace. Each timer fires once the namespace is idle, and this returns once it is idle again.
     ///
-    /// It needs an admin token, and a cluster with one shard such as that of `quorate dev`.
+    /// A task without a worker counts as idle, so first wait until [`Self::agents`] lists yours.
+    /// This needs an admin token, and a cluster with one shard such as that of `quorate dev`.
     pub async fn skip_time(&self, namespace: &str, duration: Duration) -> Result<(), ClientError> {
         let mut left_ms = millis(duration);
         loop {
