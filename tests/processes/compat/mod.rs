@@ -4,6 +4,8 @@
 mod samples;
 #[path = "../../fixtures/values.rs"]
 mod values;
+#[path = "../../fixtures/workflow_values.rs"]
+mod workflow_values;
 
 mod api;
 mod archive;
@@ -31,4 +33,5 @@ mod secrets;
 mod stream;
 mod templates;
 mod unraised;
+mod worker_stream;
 mod workflows;

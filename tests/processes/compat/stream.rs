@@ -22,9 +22,12 @@ use serde::de::DeserializeOwned;
 use super::samples::{Samples, all, check, check_bytes, variants, wrap};
 use super::values::*;
 
-const CALL: WorkerCallId = WorkerCallId { node: NODE, agent: AGENT, nonce: 78 };
+pub(super) const CALL: WorkerCallId = WorkerCallId { node: NODE, agent: AGENT, nonce: 78 };
 
-fn check_frames<T: Debug + Serialize + DeserializeOwned>(file: &str, frames: &Samples<T>) {
+pub(super) fn check_frames<T: Debug + Serialize + DeserializeOwned>(
+    file: &str,
+    frames: &Samples<T>,
+) {
     let encode = |frame: &T| {
         let mut bytes = BytesMut::new();
         put_frame(&mut bytes, frame).expect("a small frame");
@@ -34,6 +37,21 @@ fn check_frames<T: Debug + Serialize + DeserializeOwned>(file: &str, frames: &Sa
         let body = take_frame(&mut bytes.into()).expect("a length").expect("a whole frame");
         cbor::decode(&body, body.len()).expect("a frame")
     });
+}
+
+pub(super) fn worker_call() -> WorkerCall {
+    WorkerCall {
+        id: CALL,
+        input: inline(),
+        content_type: "text/plain".into(),
+        capabilities: vec!["echo".into()],
+        deadline_ms: 500,
+        attempt: 2,
+        trace: TRACE,
+        traceparent: None,
+        reply: true,
+        swarm: None,
+    }
 }
 
 #[test]
@@ -114,18 +132,7 @@ fn stream_responses_match_frozen_samples() {
     let output =
         CallOutput { body: "hello".into(), agent: AGENT, policy_epoch: EPOCH, attempts: 2 };
     let refused = Problem::new(ProblemKind::Conflict, "why", "what next");
-    let call = WorkerCall {
-        id: CALL,
-        input: inline(),
-        content_type: "text/plain".into(),
-        capabilities: vec!["echo".into()],
-        deadline_ms: 500,
-        attempt: 2,
-        trace: TRACE,
-        traceparent: None,
-        reply: true,
-        swarm: None,
-    };
+    let call = worker_call();
     let mut head = RequestHead::new("POST".into(), "/chat".into(), None, Vec::new());
     head.streamed_bytes = Some(2 << 20);
     let calls =
