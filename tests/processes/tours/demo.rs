@@ -73,7 +73,7 @@ fn demo_loses_nothing_and_catches_byzantine_member() {
 
 /// Returns the number of failed calls, and asserts that nothing else went wrong.
 fn run_with_byzantine_member() -> u64 {
-    let output = demo(QUORATE, &[], &["--chaos", "kill,lie"]);
+    let output = demo(QUORATE, &[], &["--chaos", "kill,byzantine"]);
     let summary = summary(&output);
     let council = &summary["council"];
     assert!(number(council, "decided") >= 10, "{summary}");

@@ -120,11 +120,11 @@ async fn long_reply_outlasts_the_stop_of_its_proxy_and_of_its_node() {
 
     begin_stop(&stopping, 0).await;
     proxy.signal("TERM");
-    // Each logs its progress every five seconds.
+    // The node logs its progress every five seconds, and the proxy at once and then every ten.
     until_async("both have waited for half a minute", async || {
         let of_node = log_lines_with(stopping.log_file(0), "waiting for running work").len();
-        let of_proxy = times_logged(&proxy, "waiting for running requests");
-        (of_node >= 6 && of_proxy >= 6).then_some(())
+        let of_proxy = times_logged(&proxy, "draining; another signal stops at once");
+        (of_node >= 6 && of_proxy >= 4).then_some(())
     })
     .await;
 
