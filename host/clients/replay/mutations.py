@@ -179,6 +179,10 @@ PYTHON = {
     "hashed-events": {"taken = events[: self._counts[place]]": "taken = events[:0]"},
 }
 
+TYPESCRIPT_INTERRUPT = (
+    "cancellation.interrupt(waits, inDoubt, this.#lastWait.among(this.#operations.values()));"
+)
+
 TYPESCRIPT = {
     "call-order": {"position = operation.position;": "position = AT_ONCE;"},
     "early-steps": {
@@ -190,14 +194,14 @@ TYPESCRIPT = {
     "failure-position": {"[facts.after, 1, seq]": "[seq, 0, 0]"},
     "lost-cause": {"= restoreCause(facts);": "= undefined;"},
     "late-spawn": {
-        "cancellation.interrupt(waits, inDoubt);": (
-            "cancellation.interrupt(waits, inDoubt); for (const one of this.#new)"
+        TYPESCRIPT_INTERRUPT: (
+            f"{TYPESCRIPT_INTERRUPT} for (const one of this.#new)"
             ' if (one.kind === "child") this.journal.add(one.addition);'
         )
     },
     "one-branch-cancel": {
-        "cancellation.interrupt(waits, inDoubt);": (
-            "cancellation.interrupt(waits, inDoubt); this.#onDelivered(cancellation.seq);"
+        TYPESCRIPT_INTERRUPT: (
+            f"{TYPESCRIPT_INTERRUPT} this.#onDelivered(cancellation.seq);"
             " for (const other of waits.slice(1)) this.#waits.register(other);"
             " this.#waits.remove(waits[0]); waits[0].reject(cancellation.error()); return false;"
         )
