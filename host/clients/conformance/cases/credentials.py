@@ -11,7 +11,7 @@ from with_cluster import NODES, Cluster, until
 from ..api import Api, expect
 from ..faults import Fault, Request, problem
 from ..table import NO_CREDENTIALS, case, cluster_case
-from ..trial import Job, Trial, Worker
+from ..trial import Trial, Worker
 
 
 class Mount:
@@ -176,19 +176,27 @@ def late_ca_is_awaited(t: Trial) -> None:
     worker = start_worker(t, mount.env)
     t.complete(t.start())
 
-    uploading = t.start()
-
+    # An open stream needs no certificate, but a blob does.
+    size = 70_000
+    t.serve(lambda job: job.send("return", ["zeros", size]))
     mount.prepare()
     shutil.copy(Path(__file__).with_name("other-ca.pem"), mount.ca)
-    # An open stream needs no certificate, but a blob does.
-    uploading.send("return", ["zeros", 70_000])
-    t.serve(Job.finish)
-    t.until("a warning", lambda: str(mount.ca) in worker.log())
+
+    # A worker keeps a file's content for a second, so its first uploads may use the old CA.
+    uploading = t.submit()
+
+    def has_warned() -> bool:
+        nonlocal uploading
+        if t.task(uploading).get("finished"):
+            uploading = t.submit()
+        return str(mount.ca) in worker.log()
+
+    t.until("a warning", has_warned)
 
     mount.ca.write_text(mount.ca.read_text()[:100])
     waiting = t.submit()
     mount.publish()
-    expect(t.result(waiting, attempts=None), b"done")
+    expect(t.result(waiting, attempts=None), bytes(size))
 
 
 @case(hosted=NO_CREDENTIALS)
