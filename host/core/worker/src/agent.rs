@@ -68,6 +68,8 @@ pub(crate) struct Agent {
     key: (u128, u64),
     register_pause: Duration,
     stops: u32,
+    /// Whether the worker drains although nobody has stopped it.
+    gives_way: bool,
     /// The error with which the worker exits.
     failure: Option<Fault>,
     metrics: Option<Ticket>,
@@ -85,6 +87,7 @@ impl Agent {
             key: (unique, 0),
             register_pause: RETRY_PAUSE,
             stops: 0,
+            gives_way: false,
             failure: None,
             metrics: None,
             metrics_fault: None,
@@ -103,6 +106,14 @@ impl Agent {
 
     pub(crate) const fn on_stop(&mut self) {
         self.stops = self.stops.saturating_add(1);
+    }
+
+    pub(crate) const fn give_way(&mut self) {
+        self.gives_way = true;
+    }
+
+    const fn is_leaving(&self) -> bool {
+        self.stops > 0 || self.gives_way
     }
 
     pub(crate) const fn set_available(&mut self, is_available: bool) {
@@ -129,7 +140,7 @@ impl Agent {
     /// No node will ever accept this worker.
     pub(crate) fn on_fatal(&mut self, cx: &mut Cx<'_>, jobs: &mut Jobs, fault: &Fault) {
         self.registered = None;
-        if self.stops == 0 {
+        if !self.is_leaving() {
             self.failure.get_or_insert_with(|| fault.clone());
         }
 
@@ -159,10 +170,10 @@ impl Agent {
         home: Option<ChannelId>,
     ) -> Option<Phase> {
         match self.phase {
-            Phase::Unregistered(_) | Phase::Registering(_) if self.stops > 0 => {
+            Phase::Unregistered(_) | Phase::Registering(_) if self.is_leaving() => {
                 Some(self.stop(cx, jobs))
             }
-            Phase::Serving | Phase::FindingReplacement(_) if self.stops > 0 => {
+            Phase::Serving | Phase::FindingReplacement(_) if self.is_leaving() => {
                 Some(self.begin_drain(cx))
             }
             Phase::Unregistered(at) => cx.is_due(at).then(|| self.register(cx)),

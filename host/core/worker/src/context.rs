@@ -34,6 +34,8 @@ pub(crate) struct Shared {
     /// The time at which a write last waited for space in vain.
     pub(crate) no_space_at: Option<Time>,
     pub(crate) rng: Rng,
+    /// A node renews the leases of the agents that it hosts.
+    pub(crate) renews_leases: bool,
     failures: FailureLog,
 }
 
@@ -50,6 +52,7 @@ impl Shared {
             cache: Cache::default(),
             no_space_at: None,
             rng: Rng::new(seed),
+            renews_leases: true,
             failures: FailureLog::default(),
         }
     }

@@ -34,7 +34,7 @@ pub enum Event {
     /// A handler with waits has been busy for a while. It may be blocking its thread on one of them,
     /// which the layer then reports to `Run::on_thread`.
     Probe(JobId),
-    /// Let a handler poll its state, its output or its response again.
+    /// Let a handler poll its state, its output or its response again, and take its run's orders.
     Changed(JobId),
 
     /// Download a blob, and pass it to `Worker::on_fetched`.
@@ -53,6 +53,20 @@ pub enum Event {
     Checked(JobId, Result<(), Mismatch>),
     /// The worker has stopped, and needs no further input.
     Exited(Result<(), Fault>),
+}
+
+/// The reason of an [`Event::Stop`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum StopCause {
+    /// The task has suspended, or the job needs nothing more of its handler.
+    #[default]
+    Ended,
+    /// The attempt has ended with this error.
+    Failed(String),
+    /// The deadline of the call has passed.
+    TimedOut,
+    /// The lease or the call has ended, or the worker is stopping.
+    Cancelled,
 }
 
 /// The way in which a checked replay differs from its run.

@@ -224,6 +224,32 @@ impl Failure {
         Self { workflow, interruption: Some(Box::new(interruption)), ..cancelled }
     }
 
+    /// The error of an interruption, which a handler in another language has let out.
+    pub fn passed_on_cancel() -> Self {
+        Self::cancelled("", Interruption::default())
+    }
+
+    /// Replaces the texts with those of [`Self::traced`].
+    pub fn reworded(self, summary: &str, message: &str, trace: &[String]) -> Self {
+        let Self { reason, summary, .. } = Self::traced(summary, message, trace);
+        Self { reason, summary, ..self }
+    }
+
+    /// Whether another attempt may succeed.
+    pub const fn is_retryable(&self) -> bool {
+        self.retry
+    }
+
+    /// Whether the application has declared the failure permanent.
+    pub fn is_permanent(&self) -> bool {
+        self.permanence == Permanence::Final
+    }
+
+    pub(crate) fn held_bytes(&self) -> usize {
+        // The record of a step's failure has copies.
+        2 * (self.reason.len() + self.summary.len() + self.cause().map_or(0, Bytes::len))
+    }
+
     /// A crash of the language's runtime, such as a panic. In a step, it fails the whole attempt.
     pub fn crashed(message: &str, trace: &[String]) -> Self {
         Self { is_crash: true, ..Self::traced(message, message, trace) }

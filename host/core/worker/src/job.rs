@@ -28,7 +28,7 @@ pub(crate) use self::slots::Slots;
 pub(crate) use self::task::Task;
 use crate::blobs::{Downloads, OnOutage};
 use crate::context::{Cx, Shared};
-use crate::event::{Event, JobId, Level, Source, Start};
+use crate::event::{Event, JobId, Level, Source, Start, StopCause};
 use crate::failure::Failure;
 use crate::run::Run;
 
@@ -63,6 +63,9 @@ pub(crate) struct Job {
     pub(crate) work: Option<Work>,
     source: Source,
     function: Function,
+    /// Whether the function has given its outcome. It may still have steps running.
+    has_returned: bool,
+    pub(crate) stop_cause: StopCause,
 }
 
 impl Job {
@@ -70,7 +73,13 @@ impl Job {
     pub(crate) fn new(now: Time, work: Work, source: Source, behind: Option<JobId>) -> Self {
         let function =
             behind.map_or(Function::Queued(now), |job| Function::Behind(job, now + STOP_GRACE));
-        Self { work: Some(work), source, function }
+        Self {
+            work: Some(work),
+            source,
+            function,
+            has_returned: false,
+            stop_cause: StopCause::Ended,
+        }
     }
 
     pub(crate) const fn source(&self) -> &Source {
@@ -254,7 +263,27 @@ impl Job {
         self.release_slot(cx.shared);
     }
 
+    /// The function has returned, and keeps its slot.
+    pub(crate) fn on_outcome(&mut self, now: Time, outcome: Result<Bytes, Failure>) {
+        if matches!(self.function, Function::Running) {
+            self.pass_outcome(now, outcome);
+        }
+    }
+
+    pub(crate) fn held_bytes(&self) -> usize {
+        match &self.work {
+            Some(Work::Task(task)) => task.run.held_bytes() + task.feed.held_bytes(),
+            Some(Work::Call(call)) => call.feed.held_bytes(),
+            Some(Work::Check(check)) => check.run.held_bytes() + check.feed.held_bytes(),
+            None => 0,
+        }
+    }
+
     fn pass_outcome(&mut self, now: Time, outcome: Result<Bytes, Failure>) {
+        if std::mem::replace(&mut self.has_returned, true) {
+            return;
+        }
+
         match &mut self.work {
             Some(Work::Task(task)) => task.on_returned(now, outcome),
             Some(Work::Call(call)) => call.on_returned(outcome),
@@ -281,6 +310,12 @@ impl Job {
                 Function::Gone
             }
             Function::Running => {
+                self.stop_cause = match &self.work {
+                    Some(Work::Task(task)) => task.stop_cause(),
+                    Some(Work::Call(call)) if call.has_timed_out(cx.now) => StopCause::TimedOut,
+                    Some(Work::Call(_)) if !self.has_returned => StopCause::Cancelled,
+                    Some(Work::Call(_) | Work::Check(_)) | None => StopCause::Ended,
+                };
                 cx.emit(Event::Stop(cx.job));
                 cx.is_due(cx.now + STOP_GRACE);
                 Function::Stopping(cx.now)

@@ -82,6 +82,14 @@ impl Jobs {
         self.calls.keys().copied()
     }
 
+    pub(crate) fn ids(&self) -> impl Iterator<Item = JobId> {
+        self.table.keys().copied()
+    }
+
+    pub(crate) fn get(&self, id: JobId) -> Option<&Job> {
+        self.table.get(&id)
+    }
+
     pub(crate) fn get_mut(&mut self, id: JobId) -> Option<&mut Job> {
         self.table.get_mut(&id)
     }
@@ -131,13 +139,20 @@ impl Jobs {
         let leases: Vec<_> = work.leases.into_iter().filter(is_own).collect();
         if shared.functions.takes_tasks() && !leases.is_empty() {
             self.renew_if_full(now, shared);
-            leases.into_iter().for_each(|grant| self.add_task(now, shared, grant));
+            for grant in leases {
+                let lease = (grant.lease.task, grant.lease.token);
+                if !self.leases.contains_key(&lease) && !self.ended.contains(lease) {
+                    self.add_task(now, shared, grant);
+                }
+            }
         }
 
         let mut heads = BTreeMap::from_iter(work.heads);
         for call in work.calls {
             let head = heads.remove(&call.id);
-            self.add_call(now, shared, call, head);
+            if !self.calls.contains_key(&call.id) {
+                self.add_call(now, shared, call, head);
+            }
         }
 
         for call in work.cancelled {
@@ -158,12 +173,8 @@ impl Jobs {
         }
     }
 
-    fn add_task(&mut self, now: Time, shared: &mut Shared, grant: LeaseGrant) {
+    pub(crate) fn add_task(&mut self, now: Time, shared: &mut Shared, grant: LeaseGrant) -> JobId {
         let lease = (grant.lease.task, grant.lease.token);
-        if self.leases.contains_key(&lease) || self.ended.contains(lease) {
-            return;
-        }
-
         let id = JobId(self.last_id + 1);
         let behind = SessionId::of(&grant.spec)
             .and_then(|session| self.claim(now, shared, session, lease.1, id));
@@ -172,7 +183,7 @@ impl Jobs {
 
         self.leases.insert(lease, id);
         shared.requests.expect_commit(now);
-        self.add(shared, Job::new(now, Work::Task(Box::new(task)), source, behind));
+        self.add(shared, Job::new(now, Work::Task(Box::new(task)), source, behind))
     }
 
     /// Cancels the session's earlier turn, whose lease the new one proves to have ended. Returns that
@@ -195,23 +206,20 @@ impl Jobs {
         self.table.contains_key(&earlier).then_some(earlier)
     }
 
-    fn add_call(
+    pub(crate) fn add_call(
         &mut self,
         now: Time,
         shared: &mut Shared,
         call: WorkerCall,
         head: Option<RequestHead>,
-    ) {
-        if self.calls.contains_key(&call.id) {
-            return;
-        }
+    ) -> JobId {
         if call.reply {
             self.calls.insert(call.id, JobId(self.last_id + 1));
         }
 
         let call = Call::new(now, call, head.is_some());
         let source = Source::Call(Arc::clone(&call.call), head.map(Box::new));
-        self.add(shared, Job::new(now, Work::Call(Box::new(call)), source, None));
+        self.add(shared, Job::new(now, Work::Call(Box::new(call)), source, None))
     }
 
     pub(crate) fn add_check(&mut self, now: Time, shared: &mut Shared, check: Check) -> JobId {
@@ -264,7 +272,7 @@ impl Jobs {
     }
 
     /// Ends a job for the cluster. With `is_final`, a lease that is delivered again is ignored.
-    fn end(&mut self, now: Time, shared: &mut Shared, id: JobId, is_final: bool) {
+    pub(crate) fn end(&mut self, now: Time, shared: &mut Shared, id: JobId, is_final: bool) {
         let Some(job) = self.table.get_mut(&id).filter(|job| job.work.is_some()) else { return };
 
         let mut cx = Cx::new(now, id, shared);
@@ -275,7 +283,7 @@ impl Jobs {
     }
 
     pub(crate) fn end_all(&mut self, cx: &mut Cx<'_>) {
-        for id in self.table.keys().copied().collect::<Vec<_>>() {
+        for id in self.ids().collect::<Vec<_>>() {
             self.end(cx.now, cx.shared, id, false);
         }
     }

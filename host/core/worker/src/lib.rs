@@ -37,14 +37,14 @@ mod worker;
 use std::time::Duration;
 
 pub use self::agent::Service;
-pub use self::event::{Event, JobId, Level, Log, Mismatch, Source, Start};
+pub use self::event::{Event, JobId, Level, Log, Mismatch, Source, Start, StopCause};
 pub use self::failure::{Failure, WorkflowFailure};
 pub use self::functions::{Function, Functions, Mode, OnFailure};
 pub use self::job::{Feed, Response, StoredEvents};
 pub use self::net::{ChannelId, Fault, Ticket, Transmit};
 pub use self::run::{
-    Ask, Delivered, Delivery, Need, OperationId, Run, StatePart, StepOptions, StepResult, TryId,
-    Turn, TurnState, WaitId, step_key,
+    Ask, Delivered, Delivery, Inspection, Need, OperationId, Order, Run, StatePart, StepOptions,
+    StepResult, TryId, Turn, TurnState, WaitId, step_key,
 };
 pub use self::worker::{Config, Worker};
 

@@ -111,8 +111,7 @@ impl Net {
         }
 
         let sends = Lane::ALL.into_iter().filter_map(|lane| self.send_time(requests, lane));
-        let timers =
-            [self.timeouts.earliest(), self.routes.poll_timeout(), requests.poll_timeout()];
+        let timers = [self.timeouts.earliest(), self.routes.poll_timeout()];
         sends.chain(timers.into_iter().flatten()).fold(self.tick_at, Time::min)
     }
 
@@ -316,8 +315,6 @@ impl Net {
     }
 
     pub(crate) fn on_timeout(&mut self, now: Time, shared: &mut Shared) {
-        shared.requests.on_timeout(now);
-
         while let Some(number) = self.timeouts.pop_expired(now) {
             self.land(
                 now,

@@ -6,7 +6,9 @@
 mod cache;
 mod cancellation;
 mod events;
+mod footprint;
 mod history;
+mod inspection;
 mod journal;
 mod methods;
 mod operation;
@@ -15,6 +17,7 @@ mod returning;
 mod saved;
 mod saves;
 mod scheduler;
+mod sequential;
 mod step_options;
 mod suspension;
 mod timers;
@@ -34,11 +37,12 @@ use quorate_types::{TaskId, Time, Token};
 pub(crate) use self::cache::Cache;
 use self::events::Publisher;
 pub use self::events::TryId;
+pub use self::inspection::Inspection;
 pub use self::methods::{Ask, StepResult, step_key};
 pub use self::operation::OperationId;
 use self::returning::Returning;
 use self::scheduler::Scheduler;
-pub use self::scheduler::{Delivered, Delivery, Turn};
+pub use self::scheduler::{Delivered, Delivery, Order, Turn};
 pub use self::step_options::StepOptions;
 pub(crate) use self::turn_state::StateWrite;
 pub use self::turn_state::{StatePart, TurnState};
@@ -82,6 +86,8 @@ pub struct Run {
     returning: Option<Returning>,
     /// Whether every branch of the function waits, and none has news.
     is_quiet: bool,
+    /// Whether an inspection waits for a read of the journal.
+    is_inspected: bool,
     /// The failures of steps that have yet to be logged, each with its step.
     unlogged: Vec<(String, String)>,
 }
@@ -107,6 +113,7 @@ impl Run {
             publisher: token.map(|token| Publisher::new(lease.task, token)),
             returning: None,
             is_quiet: false,
+            is_inspected: false,
             unlogged: Vec::new(),
         }
     }
@@ -126,6 +133,10 @@ impl Run {
         if let Some(publisher) = self.publisher.as_mut().filter(|_publisher| end.is_pending()) {
             publisher.send(cx, &self.scheduler.events);
         }
+        if std::mem::take(&mut self.scheduler.shared.has_news) {
+            cx.emit(Event::Changed(cx.job));
+        }
+        self.poll_inspection(cx);
         self.log(cx);
         end
     }
@@ -134,9 +145,7 @@ impl Run {
     fn settle(&mut self, cx: &mut Cx<'_>, feed: &mut Feed) -> Poll<End> {
         loop {
             self.read_state(cx);
-            if let Some(at) = self.scheduler.resume_steps() {
-                cx.is_due(at);
-            }
+            self.resume_steps(cx);
             self.wake_branches(cx);
             if let Some(end) = self.poll_return() {
                 return Poll::Ready(end);
@@ -146,8 +155,21 @@ impl Run {
                 Poll::Ready(Some(end)) => return Poll::Ready(end),
                 Poll::Ready(None) => {}
                 Poll::Pending if self.scheduler.waits.has_woken() => {}
-                Poll::Pending => return Poll::Pending,
+                Poll::Pending => {
+                    // The last move may have limited the time of a step.
+                    if let Some(at) = self.scheduler.next_give_up() {
+                        cx.is_due(at);
+                    }
+                    return Poll::Pending;
+                }
             }
+        }
+    }
+
+    fn resume_steps(&mut self, cx: &mut Cx<'_>) {
+        self.scheduler.give_up_overdue_steps();
+        if let Some(at) = self.scheduler.resume_steps() {
+            cx.is_due(at);
         }
     }
 
@@ -230,6 +252,11 @@ impl Run {
     pub(crate) const fn has_waiting_result(&self) -> bool {
         let journal = &self.scheduler.journal;
         journal.lacks_space() && journal.has_uncommitted_outcome()
+    }
+
+    /// Whether a write that may end the lease is in flight.
+    pub(crate) const fn is_suspending(&self) -> bool {
+        self.scheduler.is_suspending
     }
 
     /// The journal is known to have a cancel.

@@ -1,5 +1,7 @@
 //! The inputs and the outputs of the core.
 
+mod embedded;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +12,7 @@ use quorate_types::{Digest, Payload, Time};
 use crate::agent::{Agent, Service};
 use crate::cancel_watch::CancelWatch;
 use crate::context::{Cx, Shared};
-use crate::event::{Event, JobId};
+use crate::event::{Event, JobId, StopCause};
 use crate::failure::Failure;
 use crate::functions::Functions;
 use crate::job::{Check, Feed, Job, Response, StoredEvents};
@@ -36,7 +38,8 @@ pub struct Config {
 /// A worker, without its sockets and its handlers.
 pub struct Worker {
     shared: Shared,
-    net: Net,
+    /// Absent if a node hosts the worker.
+    net: Option<Net>,
     jobs: Jobs,
     agent: Option<Agent>,
     cancel_watch: CancelWatch,
@@ -61,7 +64,7 @@ impl Worker {
 
         Self {
             shared,
-            net: Net::new(now, urls, usize::try_from(first).unwrap_or(0)),
+            net: Some(Net::new(now, urls, usize::try_from(first).unwrap_or(0))),
             jobs: Jobs::default(),
             agent: service.map(|service| Agent::new(now, service, unique)),
             cancel_watch: CancelWatch::default(),
@@ -80,19 +83,25 @@ impl Worker {
     /// The next thing to do on the network.
     pub fn poll_transmit(&mut self, now: Time) -> Option<Transmit> {
         self.settle(now);
-        self.net.poll_transmit(now, &mut self.shared)
+        self.net.as_mut()?.poll_transmit(now, &mut self.shared)
     }
 
     /// The time at which to call [`Self::on_timeout`] and [`Self::poll_transmit`]. It lies in the past
     /// if there is something to send.
     pub fn poll_timeout(&self) -> Time {
-        let timers = [self.jobs.poll_timeout(), self.wake_at].into_iter().flatten();
-        timers.fold(self.net.poll_timeout(&self.shared.requests), Time::min)
+        let requests = &self.shared.requests;
+        let net = self.net.as_ref().map(|net| net.poll_timeout(requests));
+
+        let timers = [self.jobs.poll_timeout(), self.wake_at, requests.poll_timeout(), net];
+        timers.into_iter().flatten().fold(Time(u64::MAX), Time::min)
     }
 
     /// Acts on whatever has become due.
     pub fn on_timeout(&mut self, now: Time) {
-        self.net.on_timeout(now, &mut self.shared);
+        self.shared.requests.on_timeout(now);
+        if let Some(net) = &mut self.net {
+            net.on_timeout(now, &mut self.shared);
+        }
         self.jobs.on_timeout(now, &mut self.shared);
         if self.wake_at.take_if(|at| *at <= now).is_some() {
             self.shared.dirty.insert(JobId::NONE);
@@ -101,8 +110,10 @@ impl Worker {
 
     /// Polls everything that can go on.
     fn settle(&mut self, now: Time) {
-        if self.home != self.net.home() || self.net.fatal().is_some() {
-            self.home = self.net.home();
+        if let Some(net) = &self.net
+            && (self.home != net.home() || net.fatal().is_some())
+        {
+            self.home = net.home();
             self.shared.dirty.insert(JobId::NONE);
         }
 
@@ -129,7 +140,7 @@ impl Worker {
         let mut cx = Cx::new(now, JobId::NONE, &mut self.shared);
         self.cancel_watch.poll(&mut cx, &mut self.jobs);
 
-        match (&mut self.agent, self.net.fatal()) {
+        match (&mut self.agent, self.net.as_ref().and_then(Net::fatal)) {
             (Some(agent), fatal) => {
                 fatal.into_iter().for_each(|fault| agent.on_fatal(&mut cx, &mut self.jobs, fault));
                 agent.poll(&mut cx, &mut self.jobs, self.home);
@@ -145,7 +156,7 @@ impl Worker {
 
         self.wake_at = cx.wake_at;
         if self.has_exited {
-            self.net.close_all();
+            self.net.iter_mut().for_each(Net::close_all);
         }
     }
 }
@@ -154,7 +165,8 @@ impl Worker {
 impl Worker {
     /// Takes the next bytes of a stream, or of a POST's response.
     pub fn on_data(&mut self, now: Time, channel: ChannelId, data: &[u8]) {
-        for work in self.net.on_data(now, &mut self.shared, channel, data) {
+        let Some(net) = &mut self.net else { return };
+        for work in net.on_data(now, &mut self.shared, channel, data) {
             if let Some(agent) = self.agent.as_ref().and_then(Agent::accepting) {
                 self.jobs.accept(now, &mut self.shared, agent, work);
                 self.shared.dirty.insert(JobId::NONE);
@@ -164,13 +176,15 @@ impl Worker {
 
     /// The bytes of the last [`Transmit::Write`] have left.
     pub fn on_written(&mut self, channel: ChannelId) {
-        self.net.on_written(channel);
+        self.net.iter_mut().for_each(|net| net.on_written(channel));
     }
 
     /// A channel has ended, in order or with a fault.
     pub fn on_closed(&mut self, now: Time, channel: ChannelId, fault: Option<Fault>) {
         let fault = fault.unwrap_or_else(|| Fault::Lost("the connection was closed".to_owned()));
-        self.net.on_closed(now, &mut self.shared, channel, &fault);
+        if let Some(net) = &mut self.net {
+            net.on_closed(now, &mut self.shared, channel, &fault);
+        }
     }
 
     /// Takes the outcome of an [`Event::Fetch`].
@@ -214,7 +228,25 @@ impl Worker {
         self.on_function_ended(now, id, Some(outcome));
     }
 
-    /// A handler has ended without an outcome, after an [`Event::Stop`].
+    /// A handler has returned, but its shared steps may run on. It keeps its slot until
+    /// [`Self::on_stopped`].
+    pub fn on_outcome(&mut self, now: Time, id: JobId, outcome: Result<Bytes, Failure>) {
+        if let Some(job) = self.job(id) {
+            job.on_outcome(now, outcome);
+        }
+    }
+
+    /// The reason of a job's [`Event::Stop`].
+    pub fn stop_cause(&self, id: JobId) -> StopCause {
+        self.jobs.get(id).map(|job| job.stop_cause.clone()).unwrap_or_default()
+    }
+
+    /// An estimate of the memory that a job holds. This visits all of its operations.
+    pub fn held_bytes(&self, id: JobId) -> usize {
+        self.jobs.get(id).map_or(0, Job::held_bytes) + self.shared.requests.held_bytes(id)
+    }
+
+    /// A handler has ended without an outcome, after an [`Event::Stop`] or [`Self::on_outcome`].
     pub fn on_stopped(&mut self, now: Time, id: JobId) {
         self.on_function_ended(now, id, None);
     }
@@ -233,9 +265,19 @@ impl Worker {
         self.agent.as_mut()
     }
 
+    /// Whether the worker asks a cluster for work.
+    pub const fn is_agent(&self) -> bool {
+        self.agent.is_some()
+    }
+
     /// The first call begins the drain, and the second ends it.
     pub fn stop(&mut self) {
         self.agent().into_iter().for_each(Agent::on_stop);
+    }
+
+    /// Begins the drain, because other code has taken the worker's place. That counts as no stop.
+    pub fn give_way(&mut self) {
+        self.agent().into_iter().for_each(Agent::give_way);
     }
 
     /// While a worker is unavailable, the cluster routes no calls to it.
@@ -253,7 +295,18 @@ impl Worker {
     /// Replays a waiting run, as if it had this lease. [`Event::Checked`] has the verdict. Only a
     /// suspended run has `stored` every event that its replay should emit.
     pub fn check(&mut self, now: Time, grant: LeaseGrant, stored: Option<StoredEvents>) -> JobId {
-        let check = Check::new(now, &self.shared.functions, grant, stored);
+        self.check_within(now, grant, stored, Check::TIMEOUT)
+    }
+
+    /// Like [`Self::check`], with another limit than a minute.
+    pub fn check_within(
+        &mut self,
+        now: Time,
+        grant: LeaseGrant,
+        stored: Option<StoredEvents>,
+        timeout: Duration,
+    ) -> JobId {
+        let check = Check::new(now, &self.shared.functions, grant, stored, timeout);
         self.jobs.add_check(now, &mut self.shared, check)
     }
 

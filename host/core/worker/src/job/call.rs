@@ -62,6 +62,10 @@ impl Call {
         self.can_leave
     }
 
+    pub(super) fn has_timed_out(&self, now: Time) -> bool {
+        self.deadline <= now
+    }
+
     pub(super) const fn is_leaving(&self) -> bool {
         matches!(self.stage, Stage::Leaving(_))
     }

@@ -17,9 +17,6 @@ use crate::failure::Failure;
 use crate::functions::{Functions, Mode};
 use crate::run::{Attempt, End, Run, TurnState};
 
-/// The time in which a replay has to reach the end of its journal.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
 /// The events that a suspended run has stored outside its steps.
 #[derive(Clone, Debug)]
 pub struct StoredEvents {
@@ -34,15 +31,20 @@ pub(crate) struct Check {
     pub(super) run: Run,
     pub(super) feed: Feed,
     stored: Option<StoredEvents>,
+    timeout: Duration,
     deadline: Time,
 }
 
 impl Check {
+    /// The default time in which a replay has to reach the end of its journal.
+    pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+
     pub(crate) fn new(
         now: Time,
         functions: &Functions,
         grant: LeaseGrant,
         stored: Option<StoredEvents>,
+        timeout: Duration,
     ) -> Self {
         let function = functions.find(&grant.spec.capabilities).map(|(_name, function)| function);
         let function = function.unwrap_or_default();
@@ -62,7 +64,8 @@ impl Check {
             run: Run::new(now, &attempt, None, turn),
             feed: Feed::new(Sink::None),
             stored,
-            deadline: now + TIMEOUT,
+            timeout,
+            deadline: now + timeout,
             grant: Arc::new(grant),
         }
     }
@@ -77,7 +80,8 @@ impl Check {
             Poll::Ready(End::Suspended | End::Returned(..)) => self.compare_events(),
             Poll::Ready(End::Failed(error)) => Err(Mismatch::Path(error.to_string())),
             Poll::Pending if cx.is_due(self.deadline) => Err(Mismatch::Path(format!(
-                "the replay did not reach the end of the journal within {TIMEOUT:?}"
+                "the replay did not reach the end of the journal within {:?}",
+                self.timeout
             ))),
             Poll::Pending => return Poll::Pending,
         };

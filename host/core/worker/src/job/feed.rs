@@ -98,6 +98,10 @@ impl Feed {
         }
     }
 
+    pub(super) const fn held_bytes(&self) -> usize {
+        self.output.len()
+    }
+
     pub(super) const fn is_unused(&self) -> bool {
         self.output.is_empty() && !self.has_overflowed
     }

@@ -16,7 +16,7 @@ use super::outcome::Outcome;
 use super::renewal::Renewal;
 use crate::context::Cx;
 use crate::drain::HANDOVER_INTERVAL;
-use crate::event::Level;
+use crate::event::{Level, StopCause};
 use crate::failure::Failure;
 use crate::functions::Functions;
 use crate::pacing::tick_after;
@@ -37,6 +37,8 @@ pub(crate) struct Task {
     pub(crate) refills: bool,
     renewal: Renewal,
     stage: Stage,
+    /// Set once the attempt has decided its end.
+    stop_cause: Option<StopCause>,
 }
 
 impl Task {
@@ -71,12 +73,20 @@ impl Task {
             refills: false,
             renewal: Renewal::new(now, &lease),
             stage: Stage::Running,
+            stop_cause: None,
             grant: Arc::new(grant),
         }
     }
 
     pub(super) const fn needs_function(&self) -> bool {
         matches!(self.stage, Stage::Running)
+    }
+
+    pub(super) fn stop_cause(&self) -> StopCause {
+        // A renewal may learn of a suspension before the answer to its write arrives.
+        let outside =
+            if self.run.is_suspending() { StopCause::Ended } else { StopCause::Cancelled };
+        self.stop_cause.clone().unwrap_or(outside)
     }
 
     pub(crate) fn renew_now(&mut self, now: Time) {
@@ -99,6 +109,10 @@ impl Task {
     pub(super) fn poll(&mut self, cx: &mut Cx<'_>) -> Poll<bool> {
         if let Poll::Ready(is_final) = self.poll_stage(cx) {
             return Poll::Ready(is_final);
+        }
+
+        if !cx.shared.renews_leases {
+            return Poll::Pending;
         }
 
         // This attempt's own result may have ended the lease, before its receipt arrived.
@@ -155,8 +169,14 @@ impl Task {
         // A suspension waits for the feed's answers, and hurries its next requests.
         self.feed.receive(cx);
         let end = self.run.poll(cx, &mut self.feed);
-        if end.is_pending() {
-            self.feed.poll(cx);
+        match &end {
+            Poll::Pending => self.feed.poll(cx),
+            Poll::Ready(End::Failed(error)) => {
+                self.stop_cause = Some(StopCause::Failed(error.to_string()));
+            }
+            Poll::Ready(End::Suspended | End::Returned(..)) => {
+                self.stop_cause = Some(StopCause::Ended);
+            }
         }
         end
     }

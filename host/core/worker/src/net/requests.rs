@@ -36,6 +36,13 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(JobId, u64);
 
+impl Ticket {
+    /// The job that has made the request. That of the worker as a whole has the number 0.
+    pub const fn job(self) -> JobId {
+        self.0
+    }
+}
+
 /// The failures after which a request is sent again, unseen by its job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Retry {
@@ -244,7 +251,30 @@ impl Requests {
         }
     }
 
-    pub(super) fn on_answer(
+    /// Takes the next frame's request, for a node that serves it in this process.
+    pub(crate) fn take_queued(&mut self) -> Option<(Ticket, WorkRequest)> {
+        loop {
+            let (ticket, _since) = self.queues.iter_mut().find_map(VecDeque::pop_front)?;
+            if let Some(Request { content: Content::Frame(frame), .. }) = self.table.get(&ticket) {
+                return Some((ticket, frame.request.clone()));
+            }
+        }
+    }
+
+    /// The bytes of a job's uploads and of the downloads that it has yet to take.
+    pub(crate) fn held_bytes(&self, job: JobId) -> usize {
+        let of_job = self.table.range(Ticket(job, 0)..=Ticket(job, u64::MAX));
+        let bytes = |request: &Request| match &request.content {
+            Content::Store(data) | Content::Transferred(Ok(Payload::Inline(data))) => data.len(),
+            Content::Frame(_)
+            | Content::Fetch(_)
+            | Content::Answered(_)
+            | Content::Transferred(_) => 0,
+        };
+        of_job.map(|(_ticket, request)| bytes(request)).sum()
+    }
+
+    pub(crate) fn on_answer(
         &mut self,
         now: Time,
         ticket: Ticket,
@@ -314,11 +344,11 @@ impl Requests {
         }));
     }
 
-    pub(super) fn poll_timeout(&self) -> Option<Time> {
+    pub(crate) fn poll_timeout(&self) -> Option<Time> {
         self.retries.earliest()
     }
 
-    pub(super) fn on_timeout(&mut self, now: Time) {
+    pub(crate) fn on_timeout(&mut self, now: Time) {
         while let Some(ticket) = self.retries.pop_expired(now) {
             self.start(now, ticket);
         }
@@ -384,11 +414,9 @@ impl Requests {
         answer: &Result<WorkAnswer, Fault>,
     ) -> Vec<WorkRequest> {
         let mut answered = Vec::new();
-        for (ticket, _since) in std::mem::take(&mut self.queues).into_iter().flatten() {
-            if let Some(Request { content: Content::Frame(frame), .. }) = self.table.get(&ticket) {
-                answered.push(frame.request.clone());
-                self.on_answer(now, ticket, answer.clone());
-            }
+        while let Some((ticket, request)) = self.take_queued() {
+            answered.push(request);
+            self.on_answer(now, ticket, answer.clone());
         }
         answered
     }

@@ -21,15 +21,31 @@ pub(super) struct Cached {
     number: u64,
 }
 
-#[derive(Default)]
 pub(crate) struct Cache {
+    bytes_max: usize,
     journals: BTreeMap<TaskId, Cached>,
     by_age: BTreeMap<u64, TaskId>,
     last_number: u64,
     size: usize,
 }
 
+impl Default for Cache {
+    fn default() -> Self {
+        Self::new(BYTES_MAX)
+    }
+}
+
 impl Cache {
+    pub(crate) const fn new(bytes_max: usize) -> Self {
+        Self {
+            bytes_max,
+            journals: BTreeMap::new(),
+            by_age: BTreeMap::new(),
+            last_number: 0,
+            size: 0,
+        }
+    }
+
     pub(super) fn take(&mut self, task: TaskId) -> Option<Cached> {
         let cached = self.journals.remove(&task)?;
         self.by_age.remove(&cached.number);
@@ -40,7 +56,10 @@ impl Cache {
     pub(super) fn put(&mut self, task: TaskId, entries: Entries) {
         self.take(task);
         let size = entries.values().map(size_of_entry).sum();
-        if entries.len() < ENTRIES_MIN || size > BYTES_MAX || entries.values().any(is_removable) {
+        if entries.len() < ENTRIES_MIN
+            || size > self.bytes_max
+            || entries.values().any(is_removable)
+        {
             return;
         }
         let is_lasting =
@@ -52,7 +71,7 @@ impl Cache {
         self.size += size;
         self.by_age.insert(self.last_number, task);
         self.journals.insert(task, Cached { entries, anchor, size, number: self.last_number });
-        while self.size > BYTES_MAX
+        while self.size > self.bytes_max
             && let Some((_number, oldest)) = self.by_age.pop_first()
         {
             self.take(oldest);

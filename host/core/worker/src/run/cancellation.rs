@@ -6,10 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_types::run::CANCEL_STOP;
 use quorate_types::workflow::{ENTRY_CANCEL, ENTRY_INTERRUPTED, JournalEntry, note};
-use quorate_types::{Payload, Time};
+use quorate_types::{Payload, Time, state_list};
 use serde_json::json;
 
 use super::events::TryEvents;
+use super::history::is_old;
 use super::journal::{Addition, Journal};
 use super::operation::Operation;
 use crate::failure::{Failure, Interruption};
@@ -26,7 +27,7 @@ pub(super) struct Cancellation {
     /// The entry at which the function was interrupted, in this or an earlier attempt.
     pub(super) place: Option<String>,
     /// Whether the journal has the stored form that interrupts one branch, at `place` alone.
-    is_single: bool,
+    pub(super) is_single: bool,
     pub(super) recorded_seq: Option<u64>,
     pub(super) has_interrupted: bool,
     /// The events of each aborted step, as a JSON array.
@@ -71,9 +72,10 @@ impl Cancellation {
             let half = request.due.map_or(Duration::ZERO, |due| due.since(request.created) / 2);
             // This machine's clock may be wrong, but the cancel came after the previous read.
             let age = now.since(request.created).min(now.since(self.checked));
-            if request.value != Some(STOP) {
-                self.steps_deadline = Some(now + half.saturating_sub(age));
-            }
+            self.steps_deadline = Some(now + half.saturating_sub(age));
+        }
+        if self.request.is_some() && Self::is_stop(journal) {
+            self.steps_deadline = None;
         }
         self.checked = now;
 
@@ -85,6 +87,17 @@ impl Cancellation {
             self.is_single = !value.ends_with(b"\n");
             self.place = serde_json::from_slice(value).ok();
         }
+    }
+
+    /// Whether the cancel is a Stop, which may have followed another graceful cancel.
+    pub(super) fn is_stop(journal: &Journal) -> bool {
+        journal.entries().get(ENTRY_CANCEL).is_some_and(|request| request.value == Some(STOP))
+    }
+
+    /// Whether the interruption was recorded by a worker in which any handler of errors caught it.
+    pub(super) fn is_old(journal: &Journal) -> bool {
+        let entries = journal.entries();
+        entries.get(ENTRY_INTERRUPTED).is_some_and(|entry| is_old(entries, entry))
     }
 
     pub(super) const fn is_requested(&self) -> bool {
@@ -147,9 +160,21 @@ impl Cancellation {
         }
     }
 
-    /// The error of a branch that was waiting for the entry `awaited`. A step is always awaited alone.
-    pub(super) fn error(&self, awaited: Option<&str>) -> Failure {
-        let events = awaited.and_then(|name| self.aborted.get(name)).cloned();
+    /// Notes the interruption of a sequential function, in the form for one branch.
+    pub(super) fn interrupt_alone(&mut self, place: &str, journal: &mut Journal) {
+        self.has_interrupted = true;
+        if self.place.is_none() {
+            self.place = Some(place.to_owned());
+            journal.add(Addition::note(ENTRY_INTERRUPTED, &json!(place)));
+        }
+    }
+
+    /// The error of a branch that was waiting for these entries.
+    pub(super) fn error<'a>(&self, awaited: impl Iterator<Item = &'a str>) -> Failure {
+        let arrays: Vec<_> = awaited.filter_map(|name| self.aborted.get(name)).collect();
+        let items = arrays.iter().filter_map(|array| state_list::content(array));
+        let events = (!arrays.is_empty()).then(|| state_list::join(items).into());
+
         let in_doubt = self.in_doubt.iter().cloned().collect();
         let place = self.place.as_deref().unwrap_or_default();
         Failure::cancelled(place, Interruption { events, in_doubt })

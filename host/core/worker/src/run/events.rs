@@ -121,6 +121,12 @@ impl Events {
         self.is_flushing = true;
     }
 
+    /// Has the events outside steps so far stored now. Returns whether they are.
+    pub(super) const fn poll_flush(&mut self) -> bool {
+        self.is_flushing = self.buffer.has_outside();
+        !self.is_flushing && !self.is_writing
+    }
+
     /// Whether the events outside steps need a write of their own.
     pub(super) const fn needs_write(&self) -> bool {
         self.buffer.needs_write() || (self.is_flushing && self.buffer.has_outside())

@@ -91,6 +91,19 @@ impl History {
         history
     }
 
+    /// Treats every entry as one from a worker that did not stop for a divergence.
+    pub(super) fn excuse_all(&mut self, entries: &Entries) {
+        let has_diverged = entries.contains_key(note::DIVERGED);
+        for unasked in self.unasked.values_mut() {
+            unasked.is_excusable = unasked.trace == Trace::Wait || has_diverged;
+        }
+    }
+
+    /// Whether all that the function has yet to ask for are steps without a result.
+    pub(super) fn owes_only_tries(&self) -> bool {
+        self.unasked.values().all(|unasked| unasked.trace == Trace::Tried)
+    }
+
     pub(super) fn on_asked(&mut self, name: &str) {
         if let Some(asked) = self.unasked.remove(name) {
             self.reached = self.reached.max(asked.seq);

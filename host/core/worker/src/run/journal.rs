@@ -9,6 +9,7 @@ use quorate_types::workflow::{EntryKind, JournalEntry, note};
 use serde_json::Value;
 
 use super::events::TryEvents;
+use super::footprint::{self, ITEM_BYTES};
 use super::turn_state::Changes;
 use crate::failure::Failure;
 
@@ -146,6 +147,11 @@ pub(super) struct Journal {
 impl Journal {
     pub(super) const fn entries(&self) -> &Entries {
         &self.entries
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        let buffered = self.buffer.iter().map(|it| ITEM_BYTES + footprint::of_content(&it.content));
+        self.entries.values().map(footprint::of_entry).chain(buffered).sum()
     }
 
     /// Empties the copy, for an attempt that has ended.

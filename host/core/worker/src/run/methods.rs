@@ -6,9 +6,12 @@ use bytes::Bytes;
 use quorate_types::worker_stream::NewTask;
 use quorate_types::{TaskId, TraceId};
 
+use super::cancellation::Cancellation;
 use super::journal::Content;
 use super::operation::Request;
-use super::{Need, OperationId, Run, StatePart, StepOptions, TryId, Turn, TurnState, WaitId};
+use super::{
+    Need, OperationId, Order, Run, StatePart, StepOptions, TryId, Turn, TurnState, WaitId,
+};
 use crate::failure::Failure;
 
 /// An entry that a handler asks for.
@@ -16,6 +19,8 @@ use crate::failure::Failure;
 pub enum Ask {
     /// The recorded result of a function, which runs if there is none.
     Step(StepOptions),
+    /// A step that any waits may name, and whose function the layer runs at an [`Order`].
+    SharedStep(StepOptions),
     /// A task, which begins even if no branch waits for it.
     Child {
         /// The task. A large inline input becomes a blob.
@@ -61,6 +66,7 @@ impl Run {
     ) -> Result<OperationId, Failure> {
         let request = match ask {
             Ask::Step(options) => Request::Step(options),
+            Ask::SharedStep(options) => Request::SharedStep(options),
             Ask::Child { task, detached } => Request::Entry(Content::Child { task, detached }),
             Ask::Send(task) => Request::Entry(Content::Send(task)),
             Ask::Signal(timeout) => Request::Entry(Content::Signal { timeout }),
@@ -71,8 +77,8 @@ impl Run {
         self.scheduler.ask(name, request, lock)
     }
 
-    /// Makes a branch wait for operations. A step is awaited alone. A wait for none ends once the
-    /// earlier saves and reads of the state have.
+    /// Makes a branch wait for operations. A step that is not shared is awaited alone. A wait for
+    /// none ends once the earlier saves and reads of the state have.
     pub fn wait(&mut self, operations: &[OperationId], need: Need, lock: Option<&str>) -> WaitId {
         self.scheduler.add_wait(operations, need, lock)
     }
@@ -158,8 +164,80 @@ impl Run {
         }
     }
 
-    fn commit_soon(&mut self) {
+    pub(super) fn commit_soon(&mut self) {
         self.writer.needs_committed = self.scheduler.journal.added();
+    }
+}
+
+/// The requests of a handler whose steps are shared, and whose failures are exceptions.
+impl Run {
+    /// Lets an operation begin even if no branch waits for it, until it has lost a race.
+    pub fn make_eager(&mut self, operation: OperationId) {
+        self.scheduler.make_eager(operation);
+    }
+
+    /// Records the failures of a wait's steps if the task suspends for its other operations.
+    pub fn keep_failures_of(&mut self, wait: WaitId) {
+        if let Some(wait) = self.scheduler.waits.get_mut(wait) {
+            wait.keeps_failures = true;
+        }
+    }
+
+    /// The operations whose outcomes the latest [`Turn::End`] had, in its order.
+    pub fn last_met(&self) -> &[OperationId] {
+        &self.scheduler.last_met
+    }
+
+    /// Takes a wait back, and lets its running steps go on.
+    pub fn withdraw(&mut self, wait: WaitId) {
+        self.scheduler.remove_wait(wait);
+    }
+
+    /// Takes back all waits, before the handler's return is reported.
+    pub fn leave_waits(&mut self) {
+        self.scheduler.leave_waits();
+    }
+
+    /// The instructions for the functions of shared steps. `Event::Changed` announces them.
+    pub fn take_orders(&mut self) -> Vec<Order> {
+        std::mem::take(&mut self.scheduler.shared.orders)
+    }
+
+    /// The function of a shared step has been cancelled.
+    pub fn on_try_cancelled(&mut self, step: OperationId) {
+        self.scheduler.on_try_cancelled(step);
+    }
+
+    /// None of the handler's code has seen this failure, so going on does not record it.
+    pub fn set_aside(&mut self, operation: OperationId) {
+        self.scheduler.set_aside(operation);
+    }
+
+    /// The handler has seen a failure that was set aside.
+    pub fn observe(&mut self, operation: OperationId) {
+        self.scheduler.observe(operation);
+    }
+
+    /// The error with which an operation has ended.
+    pub fn failure_of(&self, operation: OperationId) -> Option<&Failure> {
+        self.scheduler.failure_of(operation)
+    }
+
+    /// Ends the attempt once its running steps are recorded, whatever the handler does.
+    pub fn fail(&mut self, failure: Failure) {
+        // The first step of a run that pauses may be in an earlier attempt.
+        self.scheduler.on_returned();
+        self.scheduler.stop(Err(failure));
+    }
+
+    /// Whether the run's graceful cancel is a session's Stop.
+    pub fn is_stop(&self) -> bool {
+        Cancellation::is_stop(&self.scheduler.journal)
+    }
+
+    /// Whether a worker of release 0.1.0 has recorded the handler's interruption.
+    pub fn has_old_interruption(&self) -> bool {
+        Cancellation::is_old(&self.scheduler.journal)
     }
 }
 
@@ -174,6 +252,12 @@ impl Run {
     pub const fn on_busy(&mut self) {
         self.is_quiet = false;
         self.writer.on_busy(self.scheduler.now);
+    }
+
+    /// Something outside the journal has steered the handler while an outcome was on its way to it.
+    /// The handler has stopped waiting for the `abandoned` operations.
+    pub fn on_overtaken(&mut self, abandoned: &[OperationId]) {
+        self.scheduler.on_overtaken(abandoned);
     }
 
     /// The handler keeps yielding, so one of its branches may be spinning until another gets a result.

@@ -35,6 +35,7 @@ pub(super) struct Position {
 /// The thing that a function asks for.
 pub(super) enum Request {
     Step(StepOptions),
+    SharedStep(StepOptions),
     /// A child, send, signal or sleep, with the entry that begins it.
     Entry(Content),
     Dependency,
@@ -63,6 +64,12 @@ pub(super) struct Operation {
     pub(super) options: StepOptions,
     /// Whether the entry is a step only in the journal, and has no function to run.
     pub(super) is_send: bool,
+    /// Whether this is a step whose function belongs to no branch.
+    pub(super) is_shared: bool,
+    /// Whether the operation goes on without a wait, until a wait for it has ended.
+    pub(super) is_eager: bool,
+    /// Whether its failure has been delivered, but the function has not looked at it.
+    pub(super) is_set_aside: bool,
     /// The entry of a child, send, signal or sleep, until it is added to a write.
     pub(super) content: Option<Content>,
     pub(super) phase: Phase,
@@ -135,10 +142,13 @@ impl Cause {
 
 impl Operation {
     pub(super) fn new(name: String, request: Request) -> Self {
-        let options =
-            if let Request::Step(options) = request { options } else { StepOptions::default() };
+        let is_shared = matches!(request, Request::SharedStep(_));
+        let options = match request {
+            Request::Step(options) | Request::SharedStep(options) => options,
+            Request::Entry(_) | Request::Dependency | Request::Patch => StepOptions::default(),
+        };
         let (kind, content) = match request {
-            Request::Step(_) => (Some(EntryKind::Step), None),
+            Request::Step(_) | Request::SharedStep(_) => (Some(EntryKind::Step), None),
             Request::Entry(content) => (Some(content.kind()), Some(content)),
             Request::Dependency => (Some(EntryKind::Dependency), None),
             Request::Patch => (None, None),
@@ -147,6 +157,9 @@ impl Operation {
             name,
             kind,
             options,
+            is_shared,
+            is_eager: false,
+            is_set_aside: false,
             is_send: matches!(content, Some(Content::Send(_))),
             is_unawaited_child: matches!(content, Some(Content::Child { detached: false, .. })),
             content,
@@ -168,6 +181,10 @@ impl Operation {
 
     pub(super) fn is_step(&self) -> bool {
         self.kind == Some(EntryKind::Step) && !self.is_send
+    }
+
+    pub(super) fn is_wanted(&self) -> bool {
+        self.is_eager || !self.waits.is_empty()
     }
 
     pub(super) fn is_child(&self) -> bool {

@@ -17,7 +17,8 @@ enum Stage {
     FindingChildren(WaitId),
     /// Completing the task would cancel those children.
     AwaitingChildren(WaitId),
-    /// The journal is being loaded, to compare it with the function's path.
+    /// The journal is being loaded, to compare it with the function's path. The steps that outlast
+    /// the function are being recorded.
     Loading,
     /// The events before a failure are being stored, since no further attempt may emit them.
     Flushing,
@@ -29,6 +30,7 @@ enum Stage {
 impl Run {
     pub(crate) fn on_returned(&mut self, outcome: Result<Bytes, Failure>) {
         assert!(self.returning.is_none(), "a function returns once");
+        self.scheduler.wind_down_shared_steps(outcome.is_err());
 
         let stage = if outcome.is_ok() && !self.scheduler.unawaited_children().is_empty() {
             Stage::FindingChildren(self.scheduler.add_wait(&[], Need::All, None))
@@ -79,7 +81,10 @@ impl Run {
                 }
                 Some(self.begin_loading(outcome.as_ref().err()))
             }
-            Stage::Loading => self.is_synced(0).then(|| self.wind_up(outcome.as_ref().err())),
+            Stage::Loading => {
+                let is_over = self.is_synced(0) && !self.scheduler.has_running_shared_steps();
+                is_over.then(|| self.wind_up(outcome.as_ref().err()))
+            }
             Stage::Flushing => {
                 let is_over = self.scheduler.events.are_written();
                 is_over.then_some(Stage::Committing)

@@ -2,6 +2,7 @@
 
 use quorate_types::workflow::note;
 
+use super::footprint::{self, ITEM_BYTES};
 use super::journal::{Addition, Content, Journal};
 use super::turn_state::Changes;
 
@@ -57,6 +58,11 @@ impl Saves {
             journal.add(Addition::new(&name, Content::Save(std::mem::take(&mut self.unwritten))));
             self.additions = journal.added();
         }
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        let all = self.requested.iter().map(|(_number, changes)| changes).chain([&self.unwritten]);
+        all.map(|changes| ITEM_BYTES + footprint::of_changes(changes)).sum()
     }
 
     pub(super) const fn are_committed(&self, journal: &Journal) -> bool {

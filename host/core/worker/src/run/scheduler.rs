@@ -17,7 +17,10 @@ mod handover;
 mod interruption;
 mod refusals;
 mod retries;
+mod sequence;
+mod shared_steps;
 mod steps;
+mod unseen;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,10 +33,14 @@ use self::backpressure::Refused;
 use self::failures::Failures;
 use self::handover::Handover;
 use self::refusals::Refusals;
+use self::sequence::Sequence;
+pub use self::shared_steps::Order;
+use self::shared_steps::SharedSteps;
 use self::steps::Running;
 use super::Attempt;
 use super::cancellation::Cancellation;
 use super::events::Events;
+use super::footprint::{self, ITEM_BYTES};
 use super::history::History;
 use super::journal::{Addition, Journal};
 use super::operation::{Operation, OperationId, Outcome, Phase};
@@ -73,6 +80,9 @@ pub(super) struct Scheduler {
     /// The recorded steps that wait for the native timer which abandoned them the first time.
     withheld: Vec<OperationId>,
     running: BTreeMap<OperationId, Running>,
+    pub(super) shared: SharedSteps,
+    /// Present if the function is sequential.
+    sequence: Option<Sequence>,
     /// The function's latest poll that dropped a running step, and the end of those steps' time.
     drop_deadline: Option<(u64, Time)>,
     failures: Failures,
@@ -84,6 +94,8 @@ pub(super) struct Scheduler {
     pub(super) place: u64,
     /// Whether the function has got an outcome that no earlier attempt can have got.
     has_fresh_outcome: bool,
+    /// The operations of the latest `Turn::End`.
+    pub(super) last_met: Vec<OperationId>,
     /// The latest outcome, if that was a signal or a sleep, and the number of operations by then.
     last_wait: Option<(OperationId, usize)>,
 
@@ -140,12 +152,15 @@ impl Scheduler {
             new: BTreeSet::new(),
             withheld: Vec::new(),
             running: BTreeMap::new(),
+            shared: SharedSteps::default(),
+            sequence: None,
             drop_deadline: None,
             failures: Failures::default(),
             refusals: Refusals::default(),
             detours: 0,
             place: 0,
             has_fresh_outcome: false,
+            last_met: Vec::new(),
             last_wait: None,
             is_replay,
             needs_journal: false,
@@ -169,6 +184,26 @@ impl Scheduler {
         &self.operations[id].name
     }
 
+    /// The error with which an operation has settled.
+    pub(super) fn failure_of(&self, id: OperationId) -> Option<&Failure> {
+        self.operations.get(id)?.outcome.error.as_ref()
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        let of_operation = |operation: &Operation| {
+            let content = operation.content.as_ref().map_or(0, footprint::of_content);
+            let error = operation.outcome.error.as_ref().map_or(0, Failure::held_bytes);
+            2 * ITEM_BYTES + operation.name.len() + content + error
+        };
+        // A wait has each of its operations in a list and in two sets.
+        let waits = self.waits.iter().map(|(_id, wait)| ITEM_BYTES + 64 * wait.operations.len());
+
+        self.operations.iter().map(of_operation).chain(waits).sum::<usize>()
+            + self.journal.held_bytes()
+            + self.saves.held_bytes()
+            + self.events.buffer.held_bytes()
+    }
+
     pub(super) fn blocked(&self) -> Blocked<'_> {
         Blocked { waits: &self.waits, operations: &self.operations }
     }
@@ -178,8 +213,13 @@ impl Scheduler {
         let is_first = !self.journal.is_loaded();
         self.journal.merge(&changed);
         self.cancellation.refresh(self.now, &self.journal);
+        // A sequential function is interrupted at its first request that the cancel holds up.
+        self.cancellation.is_single &= !self.is_sequential();
         if is_first && self.is_replay {
             self.history = History::new(self.journal.entries(), self.mode != Mode::Lenient);
+            if self.is_before_raise() {
+                self.history.excuse_all(self.journal.entries());
+            }
             self.cancellation.on_loaded(&self.journal);
             self.saves.on_loaded(&self.journal);
         }
@@ -208,6 +248,8 @@ impl Scheduler {
             self.waits.withdraw_offers();
         }
         self.alarm = None;
+        self.release_abandoned_steps(self.shared.follows_failure);
+
         let is_fetching = self.fetch.is_some() || !self.unread.is_empty();
         let is_waiting = is_fetching || self.is_suspending || self.ending.is_some();
         if is_waiting || (self.needs_journal && !self.journal.is_loaded()) {
@@ -215,6 +257,7 @@ impl Scheduler {
         }
 
         self.resolve();
+        self.check_sequence();
         // Nothing overtakes a save, so the order is the same in a replay that skips it.
         if self.ending.is_some() || !self.saves.are_committed(&self.journal) {
             return true;
@@ -225,11 +268,12 @@ impl Scheduler {
         }
 
         self.native.on_quiet();
+        self.shared.follows_failure = false;
         if self.cancellation.is_pending() {
             self.interrupt();
             return true;
         }
-        if self.may_begin() {
+        if !self.refuse_wait_in_step() && self.may_begin() {
             self.begin();
         }
         self.wait_for_space();
@@ -237,7 +281,7 @@ impl Scheduler {
             return true;
         }
 
-        let has_work = !self.new.is_empty() || !self.running.is_empty() || self.waits.has_offers();
+        let has_work = !self.new.is_empty() || self.has_running_steps() || self.waits.has_offers();
         has_work || self.alarm.is_some() || self.ending.is_some()
     }
 
@@ -290,7 +334,8 @@ impl Scheduler {
             let operation = &self.operations[*id];
             let mut waits = operation.waits.iter().filter_map(|wait| self.waits.get(*wait));
             let is_awaited = waits.any(|wait| !wait.is_dormant && wait.offer.is_none());
-            operation.phase == Phase::New && (is_awaited || operation.is_child())
+            operation.phase == Phase::New
+                && (is_awaited || operation.is_eager || operation.is_child())
         });
         self.new.first().map(|id| self.operations[*id].name.clone())
     }
@@ -301,6 +346,7 @@ impl Scheduler {
         }
 
         self.keep_failures();
+        self.note_unseen_failures();
         if self.is_handover_due() {
             return self.hand_over();
         }
@@ -311,8 +357,14 @@ impl Scheduler {
         self.new = steps;
 
         // A step's side effect may depend on the children and decisions before it.
-        if !self.journal.holds_up_steps() && self.refused.is_none() {
+        let has_events = self.poll_events_before_steps();
+        if has_events && !self.journal.holds_up_steps() && self.refused.is_none() {
             for id in std::mem::take(&mut self.new) {
+                if self.operations[id].is_shared {
+                    self.start_step(id);
+                    self.order_try(id);
+                    continue;
+                }
                 for wait in &self.operations[id].waits {
                     self.waits.offer(*wait, Offer::Start);
                 }

@@ -55,6 +55,11 @@ impl NativeEvents {
         }
     }
 
+    /// The function has gone on before the latest result reached it, so that was not the cause.
+    pub(super) fn on_overtaken(&mut self, abandoned: impl Iterator<Item = String>) {
+        self.abandoned.get_or_insert_default().extend(abandoned);
+    }
+
     pub(super) fn on_asked(&mut self, now: Time, id: OperationId, is_beside_others: bool) {
         if self.abandoned.is_none() && (self.is_reacting || !is_beside_others) {
             return;

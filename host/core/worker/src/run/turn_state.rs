@@ -14,6 +14,7 @@ use quorate_types::{Payload, state_list};
 
 use self::reads::Reads;
 use super::events::BATCH_WEIGHT;
+use super::footprint::{self, ITEM_BYTES};
 use super::saved::Saved;
 use crate::context::Cx;
 use crate::failure::Failure;
@@ -62,6 +63,8 @@ struct Values {
     changes: Changes,
     /// The keys that have changed since the last save.
     unsaved: BTreeSet<String>,
+    /// Whether the layer applies the changes to what it reads, and so needs every stored value.
+    is_read_unchanged: bool,
 }
 
 impl Values {
@@ -79,7 +82,8 @@ impl Values {
 
     /// Whether the turn's value of a key needs no request.
     fn knows(&self, key: &str) -> bool {
-        self.is_replaced(key) || matches!(self.stored(key), Some(None | Some(Payload::Inline(_))))
+        let is_fetched = matches!(self.stored(key), Some(None | Some(Payload::Inline(_))));
+        is_fetched || self.is_replaced(key)
     }
 
     /// Whether reading this part needs no request.
@@ -104,12 +108,17 @@ impl Values {
     }
 
     fn is_replaced(&self, key: &str) -> bool {
-        matches!(self.changes.get(key), Some(Change::Delete | Change::Set(_)))
+        matches!(self.change_of(key), Some(Change::Delete | Change::Set(_)))
+    }
+
+    /// The change that a read shows.
+    fn change_of(&self, key: &str) -> Option<&Change> {
+        self.changes.get(key).filter(|_change| !self.is_read_unchanged)
     }
 
     /// A stored value under the turn's change.
     fn changed(&self, key: &str, stored: Option<Bytes>) -> Result<Option<Bytes>, Failure> {
-        let value = match (self.changes.get(key), stored) {
+        let value = match (self.change_of(key), stored) {
             (None, stored) => return Ok(stored),
             (Some(Change::Delete), _) => return Ok(None),
             (Some(Change::Set(value)), _) | (Some(Change::Append(value)), None) => value.clone(),
@@ -132,6 +141,11 @@ impl TurnState {
         let mut values = Values { has_all_keys: whole.is_some(), ..Values::default() };
         values.add(whole.unwrap_or_default());
         Self { values, reads: Reads::new(source), saved: Saved::default() }
+    }
+
+    /// Makes every read return the state from before the turn.
+    pub const fn read_unchanged(&mut self) {
+        self.values.is_read_unchanged = true;
     }
 
     /// Reads a value, including the turn's own changes.
@@ -161,17 +175,29 @@ impl TurnState {
 
         let values = &self.values;
         let stored = values.stored.iter().filter(|(_key, value)| value.is_some());
-        let known: BTreeSet<_> =
-            stored.map(|(key, _value)| key).chain(values.changes.keys()).collect();
-        let exists = |key: &&String| !matches!(values.changes.get(*key), Some(Change::Delete));
+        let changed = values.changes.keys().filter(|key| values.change_of(key).is_some());
+        let known: BTreeSet<_> = stored.map(|(key, _value)| key).chain(changed).collect();
+        let exists = |key: &&String| !matches!(values.change_of(key), Some(Change::Delete));
         Poll::Ready(Ok(known.into_iter().filter(exists).cloned().collect()))
     }
 
     /// Sets a value, or with `None` deletes its key.
     pub fn change(&mut self, key: &str, value: Option<Bytes>) {
+        let is_absent =
+            self.values.stored(key) == Some(None) && !self.values.changes.contains_key(key);
+        if value.is_none() && is_absent {
+            return;
+        }
+
         let change = value.map_or(Change::Delete, |value| Change::Set(value.into()));
         self.values.unsaved.insert(key.to_owned());
         self.values.changes.insert(key.to_owned(), change);
+    }
+
+    /// Replaces the turn's change of a list by this JSON array of items, which follow the stored ones.
+    pub fn set_appended(&mut self, key: &str, items: Bytes) {
+        self.values.unsaved.insert(key.to_owned());
+        self.values.changes.insert(key.to_owned(), Change::Append(items.into()));
     }
 
     /// Adds a JSON value to a list.
@@ -215,6 +241,15 @@ impl TurnState {
 
     pub(super) fn poll(&mut self, cx: &mut Cx<'_>) {
         self.reads.poll(cx, &mut self.values);
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        let Values { stored, tails, changes, .. } = &self.values;
+        let stored = stored.values().map(|value| value.as_ref().map_or(0, footprint::of_payload));
+        let tails = tails.values().map(|tail| tail.as_ref().map_or(0, Bytes::len));
+
+        let read: usize = stored.chain(tails).map(|bytes| ITEM_BYTES + bytes).sum();
+        read + footprint::of_changes(changes)
     }
 
     pub(super) fn take_unsaved(&mut self) -> Changes {

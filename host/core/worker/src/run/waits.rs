@@ -46,6 +46,8 @@ pub(super) struct Wait {
     pub(super) values: Option<Vec<Bytes>>,
     /// Whether the outcome is a stored interruption of this branch alone.
     pub(super) is_interrupted: bool,
+    /// Whether a step's failure is recorded if the task suspends for the other operations.
+    pub(super) keeps_failures: bool,
     pub(super) offer: Option<Offer>,
     /// Whether the function holds the future, but does not poll it at present.
     pub(super) is_dormant: bool,
@@ -104,6 +106,7 @@ impl Waits {
             met: None,
             values: None,
             is_interrupted: false,
+            keeps_failures: false,
             offer: None,
             is_dormant: false,
             notice: None,

@@ -91,6 +91,11 @@ impl Writer {
         }
     }
 
+    /// Whether a read of the journal is due or in flight.
+    pub(super) const fn is_reading(&self) -> bool {
+        self.needs_read || matches!(self.request, Some(Request::Load(_) | Request::Read(..)))
+    }
+
     pub(super) const fn on_busy(&mut self, now: Time) {
         self.busy_since = now;
     }

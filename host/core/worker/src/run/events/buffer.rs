@@ -230,13 +230,17 @@ impl Buffer {
         !self.held.is_empty()
     }
 
-    pub(super) const fn needs_write(&self) -> bool {
+    pub(in crate::run) const fn needs_write(&self) -> bool {
         self.outside_weight >= BATCH_WEIGHT
     }
 
     /// Whether an event outside steps has yet to be written, or to be found among the stored ones.
     pub(super) const fn has_outside(&self) -> bool {
         self.outside_weight > 0
+    }
+
+    pub(in crate::run) fn held_bytes(&self) -> usize {
+        self.outside_weight + self.tries.values().map(|open| open.weight).sum::<usize>()
     }
 
     pub(super) fn has_items_from(&self, seq: u32) -> bool {

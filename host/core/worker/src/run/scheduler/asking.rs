@@ -69,8 +69,10 @@ impl Scheduler {
         if operation.creates_entry() {
             self.by_name.insert(operation.name.clone(), id);
             self.refusals.on_used(&[id], lock, false);
-            if !self.has_threads {
-                self.native.on_asked(self.now, id, !self.waits.is_empty());
+            self.check_recorded(&operation);
+            if !self.has_threads && !self.is_sequential() {
+                let is_beside_others = !self.waits.is_empty() || self.has_set_aside();
+                self.native.on_asked(self.now, id, is_beside_others);
             }
         }
 
@@ -109,8 +111,14 @@ impl Scheduler {
         need: Need,
         lock: Option<&str>,
     ) -> WaitId {
-        let has_step = operations.iter().any(|operation| self.operations[*operation].is_step());
-        assert!(!has_step || operations.len() == 1, "a step is awaited alone");
+        let is_owned = |id: &OperationId| {
+            let operation = &self.operations[*id];
+            operation.is_step() && !operation.is_shared
+        };
+        assert!(
+            operations.len() == 1 || !operations.iter().any(is_owned),
+            "a step is awaited alone"
+        );
 
         let id = self.waits.add(operations.to_vec(), need);
         for operation in operations {
@@ -119,6 +127,7 @@ impl Scheduler {
             operation.is_unawaited_child = false;
         }
         self.refusals.on_used(operations, lock, true);
+        self.on_wanted(operations);
 
         self.on_reaction();
         self.arrived.push(id);
@@ -150,9 +159,12 @@ impl Scheduler {
             Offer::Outcome | Offer::Interruption => {
                 self.native.on_delivered(self.now);
                 self.detours += 1;
-                self.remove_wait(id);
+                self.shared.follows_failure = true;
                 self.place = self.place.max(self.cancellation.seq());
-                let awaited = first.map(|first| self.operations[first].name.as_str());
+
+                let operations = self.remove_wait(id);
+                self.on_unwanted(&operations);
+                let awaited = operations.iter().map(|one| self.operations[*one].name.as_str());
                 Some(Err(self.cancellation.error(awaited)))
             }
         }
@@ -165,8 +177,12 @@ impl Scheduler {
         // A read of the state waits for no operation, and must not hide a native timer before it.
         if !met.is_empty() {
             self.native.on_delivered(self.now);
+            self.shared.follows_failure =
+                met.iter().any(|one| self.operations[*one].outcome.error.is_some());
         }
-        self.remove_wait(id);
+        for one in self.remove_wait(id) {
+            self.operations[one].is_eager = false;
+        }
         self.track_last_wait(&met);
 
         for operation in met.iter().map(|one| &self.operations[*one]) {
@@ -184,8 +200,9 @@ impl Scheduler {
             }
         }
 
-        let pairs = met.into_iter().zip(values);
-        pairs.map(|(one, data)| delivery(&self.operations[one], data)).collect()
+        self.last_met = met;
+        let pairs = self.last_met.iter().zip(values);
+        pairs.map(|(one, data)| delivery(&self.operations[*one], data)).collect()
     }
 
     /// The function has dropped the wait's future.
@@ -194,17 +211,29 @@ impl Scheduler {
         if !operations.is_empty() {
             self.detours += 1;
             self.on_reaction();
+            self.on_unwanted(&operations);
 
             let names = operations.into_iter().map(|one| self.operations[one].name.clone());
             self.native.on_abandoned(names);
         }
     }
 
-    fn remove_wait(&mut self, id: WaitId) -> Vec<OperationId> {
+    /// Something outside the journal has steered the function while an outcome was on its way to it.
+    pub(in crate::run) fn on_overtaken(&mut self, abandoned: &[OperationId]) {
+        self.native.on_overtaken(abandoned.iter().map(|one| self.operations[*one].name.clone()));
+    }
+
+    pub(in crate::run) fn make_eager(&mut self, id: OperationId) {
+        self.operations[id].is_eager = true;
+    }
+
+    pub(in crate::run) fn remove_wait(&mut self, id: WaitId) -> Vec<OperationId> {
         let Some(wait) = self.waits.remove(id) else { return Vec::new() };
         for operation in &wait.operations {
             self.operations[*operation].waits.remove(&id);
-            self.remove_running(*operation);
+            if !self.operations[*operation].is_shared {
+                self.remove_running(*operation);
+            }
             self.forget_held_failure(*operation);
         }
         self.active_at = self.now;

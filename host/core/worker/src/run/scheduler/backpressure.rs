@@ -57,7 +57,7 @@ impl Scheduler {
 
     pub(super) fn wait_for_space(&mut self) {
         let Some(Refused { resend_at, .. }) = self.refused else { return };
-        if self.running.is_empty() {
+        if !self.has_running_steps() {
             return self.defer_if_refused();
         }
 

@@ -40,7 +40,7 @@ impl Scheduler {
         }
 
         let Some(new) = new else { return false };
-        if self.is_checked || !self.history.has_skipped() {
+        if self.is_checked || !self.history.has_skipped() || self.is_retry(&new) {
             return true;
         }
         let doubt = match self.mode {
@@ -60,7 +60,10 @@ impl Scheduler {
         }
 
         let doubt = if self.has_threads { DOUBT_THREADS } else { DOUBT_STRICT };
-        if !self.has_passed_timers(None) || self.holds_until(self.active_at + doubt) {
+        let has_branches = !self.is_sequential();
+        if has_branches
+            && (!self.has_passed_timers(None) || self.holds_until(self.active_at + doubt))
+        {
             return false;
         }
         if let Some(divergence) = self.history.divergence(self.task, "met its cancel") {
@@ -102,7 +105,7 @@ impl Scheduler {
     }
 
     /// Failing a cancelled task would skip its compensation, which other code may yet run.
-    fn stop_diverged(&mut self, mut divergence: Failure) {
+    pub(super) fn stop_diverged(&mut self, mut divergence: Failure) {
         if self.journal.entries().contains_key(ENTRY_CANCEL) {
             divergence.delay = Some(DIVERGED_DELAY);
         }

@@ -6,6 +6,7 @@ use quorate_types::Time;
 use quorate_types::workflow::{EntryKind, JournalEntry, note};
 
 use super::Scheduler;
+use super::shared_steps::AFTER_FAILURE_MAX;
 use crate::failure::{Failure, Interruption, Permanence, WorkflowFailure, retry_command};
 use crate::functions::{Mode, OnFailure};
 use crate::run::history::is_old;
@@ -18,7 +19,21 @@ pub(super) const DRAIN_MAX: Duration = Duration::from_secs(60);
 impl Scheduler {
     /// Delivers and begins nothing more. The attempt ends once the running steps are recorded.
     pub(in crate::run) fn stop(&mut self, ending: Result<(), Failure>) {
-        self.ending.get_or_insert((ending, self.now + DRAIN_MAX));
+        // Any other ending could let a step whose effect is unrecorded run again.
+        let follows_effect = |ending: &Result<(), Failure>| {
+            ending.as_ref().is_err_and(|error| error.permanence == Permanence::AfterEffect)
+        };
+        if follows_effect(&ending) {
+            self.ending.take_if(|(earlier, _deadline)| !follows_effect(earlier));
+        }
+
+        if let Some(error) = ending.as_ref().err().filter(|_error| self.is_sequential()) {
+            // The function is blocked, so none of its steps can end.
+            self.fail_running_steps(&error.reason);
+        }
+
+        let drain = if self.has_running_shared_steps() { AFTER_FAILURE_MAX } else { DRAIN_MAX };
+        self.ending.get_or_insert((ending, self.now + drain));
         self.note_failures();
     }
 
@@ -46,7 +61,7 @@ impl Scheduler {
 
     /// The children that the task has to wait for, once the function has returned a result.
     pub(in crate::run) fn unawaited_children(&self) -> Vec<OperationId> {
-        if self.cancellation.has_interrupted {
+        if self.cancellation.has_interrupted || self.is_before_raise() {
             return Vec::new();
         }
 
@@ -61,7 +76,7 @@ impl Scheduler {
     /// The decided end of the attempt, and the time until which it waits for running steps.
     pub(in crate::run) fn ending(&self) -> Option<(Result<(), Failure>, Option<Time>)> {
         let (ending, deadline) = self.ending.clone()?;
-        let is_waiting = !self.running.is_empty() && deadline > self.now;
+        let is_waiting = self.has_running_steps() && deadline > self.now;
         Some((ending, is_waiting.then_some(deadline)))
     }
 
@@ -84,7 +99,8 @@ impl Scheduler {
         let mut children = std::mem::take(&mut self.new);
         children.retain(|id| {
             let operation = &self.operations[*id];
-            operation.is_child() && operation.phase == Phase::New
+            let starts_task = operation.is_child() || (operation.is_send && operation.is_eager);
+            starts_task && operation.phase == Phase::New
         });
         let first = children.first().map(|id| self.operations[*id].name.clone());
         if let Some(first) = first.as_ref().filter(|_first| self.cancellation.is_pending()) {

@@ -5,6 +5,7 @@
 //! its other branches go on. So a failure that another try may repair is delivered last, and if the
 //! function does not react to it, the attempt ends before anything could depend on it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_types::Time;
@@ -44,7 +45,9 @@ pub(super) struct Failures {
     held: Vec<(Failed, Time)>,
     /// The failures that the function has got or dropped, and may yet return.
     pub(super) raised: Vec<OperationId>,
-    /// The first of them to which it has not reacted, and the time at which it got that.
+    /// The failures that no branch has got yet, or that the function has set aside.
+    pub(super) unseen: BTreeSet<OperationId>,
+    /// The first of the raised ones to which it has not reacted, and the time at which it got that.
     ignored: Option<(OperationId, Time)>,
     count: u64,
     /// The time until which a failure that has its position waits for the running steps.
@@ -76,6 +79,10 @@ impl Scheduler {
         let content = Content::Failure { error: error.summary.clone(), cause, took, after, kind };
         let record = Addition { began_after: Some(began_after), ..Addition::new(&name, content) };
 
+        if self.operations[id].is_shared {
+            self.failures.unseen.insert(id);
+        }
+
         self.failures.count += 1;
         let outcome = Outcome {
             position: Position { seq: after, failure: Some(NUMBER_MIN + self.failures.count) },
@@ -98,7 +105,7 @@ impl Scheduler {
     /// Gives the held failures their positions if no other branch can go on. Returns whether it did.
     pub(super) fn release_failures_if_idle(&mut self) -> bool {
         let is_writing = self.journal.committed() < self.journal.added();
-        let has_work = !self.new.is_empty() || !self.running.is_empty() || self.waits.has_offers();
+        let has_work = !self.new.is_empty() || self.has_running_steps() || self.waits.has_offers();
         if self.failures.held.is_empty() || is_writing || has_work || self.ending.is_some() {
             return false;
         }
@@ -125,7 +132,7 @@ impl Scheduler {
     /// Returns whether the next outcome waits for the running steps. A failure does, because
     /// `try_join!` would drop them.
     pub(super) fn waits_for_steps(&mut self, is_failure: bool) -> bool {
-        if self.running.is_empty() {
+        if !self.has_running_steps() {
             self.failures.deadline = None;
             return false;
         }
@@ -139,6 +146,9 @@ impl Scheduler {
 
     /// The function has got the failure of this operation.
     pub(super) fn on_raised(&mut self, id: OperationId) {
+        self.operations[id].is_set_aside = false;
+        self.failures.unseen.remove(&id);
+
         let outcome = &self.operations[id].outcome;
         if outcome.record.is_some() {
             self.failures.raised.push(id);
@@ -166,13 +176,13 @@ impl Scheduler {
 
         let tries = self.operations[id].tries;
         let can_retry = self.can_defer && !self.has_threads && !self.cancellation.is_pending();
-        let is_stuck = !self.running.is_empty() && !self.holds_until(since + DRAIN_MAX);
+        let is_stuck = self.has_running_steps() && !self.holds_until(since + DRAIN_MAX);
         if !can_retry || is_stuck || tries > RETRIES_MAX || self.waits.is_empty() {
             self.failures.ignored = None;
             return false;
         }
 
-        if self.running.is_empty()
+        if !self.has_running_steps()
             && let Some(mut error) = self.operations[id].outcome.error.clone()
         {
             // The timer only counts the try. A step that has backed off has got one at its failure.
@@ -187,7 +197,7 @@ impl Scheduler {
     }
 
     /// Records the failures that the function has got, because it has gone on after them.
-    pub(in crate::run) fn keep_failures(&mut self) {
+    pub(super) fn keep_failures(&mut self) {
         for id in std::mem::take(&mut self.failures.raised) {
             let operation = &mut self.operations[id];
             if let Some(record) = operation.outcome.record.take() {
@@ -199,6 +209,8 @@ impl Scheduler {
     /// Tells the cluster of the steps whose failures end the attempt unrecorded. It shows the last one
     /// in `task why`, so that is the first to fail.
     pub(super) fn note_failures(&mut self) {
+        self.note_unseen_failures();
+
         let held = self.failures.held.iter().map(|(failed, _deadline)| &failed.id);
         for id in self.failures.raised.iter().chain(held).rev() {
             if let Some(note) = self.operations[*id].take_failure_note() {

@@ -36,13 +36,13 @@ impl Scheduler {
         // A replay would repeat a step that a native timer has dropped, until the mark is recorded.
         let has_mark = new().any(|operation| operation.mark.is_some());
         // A running step may depend on one that is held back, so that wait has a limit.
-        let may_be_stuck = !self.running.is_empty() && self.handover.is_half_over;
+        let may_be_stuck = self.has_running_steps() && self.handover.is_half_over;
         !has_mark && !may_be_stuck
     }
 
     /// Gives the task back, unless a step has yet to be recorded.
     pub(super) fn hand_over(&mut self) {
-        if self.running.is_empty() && !self.waits.has_offers() {
+        if !self.has_running_steps() && !self.waits.has_offers() {
             self.stop(Err(Failure::deferred("the worker is draining", Duration::ZERO)));
         }
     }

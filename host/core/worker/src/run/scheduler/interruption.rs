@@ -13,6 +13,9 @@ use crate::run::waits::Offer;
 
 impl Scheduler {
     pub(super) fn interrupt(&mut self) {
+        if self.is_sequential() {
+            return self.interrupt_request();
+        }
         if self.waits.has_offers() {
             return;
         }
@@ -25,12 +28,16 @@ impl Scheduler {
             operation.phase != Phase::Settled || self.cancellation.is_late(operation)
         };
         let Some(place) = awaited().find(is_unmet).map(|one| one.name.clone()) else { return };
-        let is_any_idle = awaited().any(|operation| operation.phase != Phase::Running);
+        let is_any_idle = self.waits.iter().any(|(_id, wait)| {
+            let mut pending = wait.pending.iter().map(|id| &self.operations[*id]);
+            let is_met = wait.met.is_some() && !wait.operations.is_empty();
+            is_met || pending.any(|operation| operation.phase != Phase::Running)
+        });
         let recorded = self.cancellation.place.as_ref();
         let has_arrived = recorded.is_none_or(|place| awaited().any(|one| one.name == *place));
         let is_repeat = has_arrived && recorded.is_some();
 
-        if !self.running.is_empty() {
+        if self.has_running_steps() {
             let is_recording = self.running.values().any(|step| step.is_recording);
             let deadline = self.cancellation.steps_deadline;
             if is_recording || !is_any_idle || deadline.is_none_or(|at| self.holds_until(at)) {
@@ -45,6 +52,7 @@ impl Scheduler {
         }
 
         self.keep_failures();
+        self.operations.iter_mut().for_each(|operation| operation.is_eager = false);
         self.note_last_wait();
         let in_doubt = self.steps_in_doubt();
         self.cancellation.interrupt(&place, in_doubt, &mut self.journal);
@@ -55,6 +63,11 @@ impl Scheduler {
         for id in branches.map(|(id, _wait)| id).collect::<Vec<_>>() {
             self.waits.offer(id, Offer::Interruption);
         }
+        self.withhold_children();
+    }
+
+    /// Fails the children that an interruption keeps from beginning.
+    pub(super) fn withhold_children(&mut self) {
         for id in std::mem::take(&mut self.new) {
             let operation = &self.operations[id];
             if operation.is_child() && operation.phase == Phase::New {
@@ -80,7 +93,7 @@ impl Scheduler {
     }
 
     /// Lets the cluster move the cancel to that wait, if the function does not compensate here.
-    fn note_last_wait(&mut self) {
+    pub(super) fn note_last_wait(&mut self) {
         let Some((wait, asked_count)) = self.last_wait else { return };
         let (earlier, later) = self.operations.split_at(asked_count);
         // Without the winner of a race, a replay would get the loser.

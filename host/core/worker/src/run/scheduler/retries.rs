@@ -27,9 +27,8 @@ impl Scheduler {
         let operation = &mut self.operations[id];
         let length = operation.options.pause(operation.tries);
         operation.tries = operation.tries.saturating_add(1);
-        let Some(length) = length.filter(|_length| error.retry && self.ending.is_none()) else {
-            return false;
-        };
+        let is_over = self.ending.is_some() || (operation.is_shared && self.shared.has_returned);
+        let Some(length) = length.filter(|_length| error.retry && !is_over) else { return false };
 
         // A step that backs off is interrupted by a graceful cancel, and gets no further try.
         let leaves_slot =
@@ -48,8 +47,11 @@ impl Scheduler {
     pub(in crate::run) fn resume_steps(&mut self) -> Option<Time> {
         let mut next: Option<Time> = None;
         let mut recorded = Vec::new();
+        let mut resumed = Vec::new();
+        let is_over = self.ending.is_some() || self.shared.has_returned;
 
         for (id, step) in &mut self.running {
+            let is_shared = self.operations[*id].is_shared;
             let resume_at = match step.pause.take() {
                 None => continue,
                 Some(Pause::InSlot(at)) => at,
@@ -67,9 +69,11 @@ impl Scheduler {
                 }
             };
 
-            if resume_at > self.now {
+            if resume_at > self.now && !(is_shared && is_over) {
                 step.pause = Some(Pause::InSlot(resume_at));
                 next = Some(next.map_or(resume_at, |next| next.min(resume_at)));
+            } else if is_shared {
+                resumed.push(*id);
             } else {
                 for wait in &self.operations[*id].waits {
                     self.waits.notify(*wait, Notice::Retry);
@@ -79,6 +83,9 @@ impl Scheduler {
 
         for (id, timer) in recorded {
             self.back_off(id, timer);
+        }
+        for id in resumed {
+            self.resume_shared(id);
         }
         next
     }

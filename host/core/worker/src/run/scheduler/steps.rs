@@ -9,6 +9,7 @@ use quorate_types::workflow::note;
 use super::Scheduler;
 use super::failures::Failed;
 use super::retries::Pause;
+use super::shared_steps::Order;
 use crate::failure::{Failure, Permanence};
 use crate::run::StepResult;
 use crate::run::events::{TryEvents, TryId};
@@ -35,6 +36,17 @@ pub(super) struct Running {
     events: Option<TryEvents>,
     /// The pause before the next try.
     pub(super) pause: Option<Pause>,
+    /// The end of the time of a shared step that no branch waits for.
+    pub(super) give_up_at: Option<Time>,
+    /// Whether the step holds up nothing any more. Its outcome is still recorded.
+    pub(super) is_given_up: bool,
+}
+
+impl Running {
+    /// Whether the step's function is running.
+    pub(super) const fn is_in_try(&self) -> bool {
+        self.events.is_some()
+    }
 }
 
 impl Scheduler {
@@ -48,6 +60,8 @@ impl Scheduler {
             is_dropped: false,
             events: None,
             pause: None,
+            give_up_at: None,
+            is_given_up: false,
         };
         self.operations[id].phase = Phase::Running;
         self.running.insert(id, step);
@@ -70,6 +84,12 @@ impl Scheduler {
         let is_running = self.running.contains_key(&id);
         self.operations[id].may_have_begun |= is_running;
         is_running.then_some(try_id)
+    }
+
+    /// Withdraws the events of a running step, and begins another try.
+    pub(in crate::run) fn restart_try(&mut self, id: OperationId) -> Option<TryId> {
+        self.events.withdraw(self.running.get_mut(&id)?.events.take());
+        self.begin_try(id)
     }
 
     /// Takes the outcome of a try, unless the step was aborted first.
@@ -123,6 +143,11 @@ impl Scheduler {
             operation.phase = Phase::Aborted;
             let array = self.events.abort(step.events.as_mut());
             self.cancellation.on_aborted(&operation.name, step.events, array, &mut self.journal);
+
+            if operation.is_shared {
+                self.shared.order(Order::Abort(id));
+                continue;
+            }
             for wait in &operation.waits {
                 self.waits.notify(*wait, Notice::Abort);
             }
@@ -177,6 +202,8 @@ impl Scheduler {
         // From here on, no abort may take the result away.
         step.is_interruptible = false;
         step.is_recording = true;
+        step.give_up_at = None;
+        step.is_given_up = false;
         operation.has_result = true;
         self.events.close(&mut events);
 

@@ -139,7 +139,7 @@ impl Draft {
             return;
         }
 
-        scheduler.keep_failures();
+        scheduler.prepare_suspension();
         // A wait may be as large as a write, so it does not go with a large one.
         let is_small = self.size + batch.weight < WRITE_BYTES / 4;
         if is_small && !scheduler.journal.has_buffered() {
