@@ -18,7 +18,7 @@ mod serve;
 mod server;
 mod ui;
 
-pub use local::local;
+pub use local::{Local, local};
 pub use serve::{ServeError, Startup, Tls, TlsError, serve, serve_starting};
 pub use server::audit::{AUDIT_TARGET, INTENT_TARGET};
 pub use server::options::{ApiOptions, Secret};

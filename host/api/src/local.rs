@@ -15,38 +15,70 @@ use quorate_types::access::{Role, TokenInfo};
 use quorate_types::http_egress::{
     Chunks, EgressError, EgressErrorKind, EgressRequest, EgressResponse, INTERNAL_URL, LocalApi,
 };
+use quorate_types::problem::Problem;
 use quorate_types::service::{BorrowedFuture, ReplyFuture, Source};
 use quorate_types::view::LeaseGrant;
-use quorate_types::{NodeService, Time};
+use quorate_types::worker_stream::{WorkAnswer, WorkRequest};
+use quorate_types::{NodeService, Time, TraceId};
 use tokio::sync::watch;
 
 use crate::ServeError;
-use crate::routes::router;
-use crate::server::access::HostedCaller;
+use crate::routes::{router, serve_hosted};
+use crate::server::Input;
+use crate::server::access::{Access, HostedCaller};
 use crate::server::id_generator::IdGenerator;
 use crate::server::options::ApiOptions;
 use crate::server::response_budget::ResponseBudget;
 use crate::server::state::{Api, Shared};
 use crate::server::wire::lease_json;
 
+/// The time after which the core repeats a request. It outlasts an election.
+const REQUEST_TIMEOUT_MS: u64 = 10_000;
+
 /// Creates the API for a node's own workers. It has budgets of its own, so that they take nothing
 /// from clients, and it serves them while the node drains.
-pub fn local(
-    node: Arc<dyn NodeService>,
-    options: ApiOptions,
-) -> Result<Arc<dyn LocalApi>, ServeError> {
+pub fn local(node: Arc<dyn NodeService>, options: ApiOptions) -> Result<Local, ServeError> {
     let ids = IdGenerator::new().map_err(ServeError::Entropy)?;
     let (open, closing) = watch::channel(false);
     let responses = ResponseBudget::new(&options);
     let api = Arc::new(Api::new(node, options, ids, responses, closing));
-    Ok(Arc::new(Local { router: router(Arc::clone(&api)), api, _open: open }))
+    Ok(Local { router: router(Arc::clone(&api)), api, _open: open })
 }
 
-struct Local {
+/// The API for a node's own workers.
+pub struct Local {
     api: Shared,
     router: Router,
     /// Ends the streams when it is dropped.
     _open: watch::Sender<bool>,
+}
+
+impl Local {
+    /// Answers a request of the worker core that the node runs for `agent`, as on a worker's stream.
+    /// The caller has checked that the request is about one of that agent's tasks.
+    pub fn serve(
+        &self,
+        namespace: &str,
+        agent: &str,
+        request: WorkRequest,
+    ) -> ReplyFuture<Result<WorkAnswer, Box<Problem>>> {
+        let api = Arc::clone(&self.api);
+        let access = Access::Hosted(token_of(namespace, agent));
+        let account = api.account(None);
+
+        let input = Input::of_frame(api, access, account, TraceId::default(), REQUEST_TIMEOUT_MS);
+        Box::pin(async move { serve_hosted(&input, request).await })
+    }
+}
+
+fn token_of(namespace: &str, agent: &str) -> Arc<TokenInfo> {
+    Arc::new(TokenInfo {
+        name: format!("(agent {agent})"),
+        role: Role::Worker,
+        namespaces: [namespace.to_owned()].into(),
+        created: Time::ZERO,
+        expires: None,
+    })
 }
 
 impl LocalApi for Local {
@@ -56,13 +88,7 @@ impl LocalApi for Local {
         agent: &str,
         request: EgressRequest,
     ) -> ReplyFuture<Result<EgressResponse, EgressError>> {
-        let caller = HostedCaller(Arc::new(TokenInfo {
-            name: format!("(agent {agent})"),
-            role: Role::Worker,
-            namespaces: [namespace.to_owned()].into(),
-            created: Time::ZERO,
-            expires: None,
-        }));
+        let caller = HostedCaller(token_of(namespace, agent));
         let service = TowerToHyperService::new(self.router.clone());
 
         Box::pin(async move {

@@ -15,6 +15,7 @@ mod stream;
 mod table;
 mod tasks;
 
+pub(crate) use self::stream::worker::serve_hosted;
 use std::sync::Arc;
 
 use axum::Router;

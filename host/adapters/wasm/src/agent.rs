@@ -10,11 +10,11 @@
 //! 1. The types that a node sees: `work`, `message`, `actions`, `workflow`, `env`, `grants`,
 //!    `settings`.
 //! 2. The types that a guest sees: `resources`, `bindings`.
-//! 3. The parts of a store: `rate`, `redact`, `console`, `output`, `gateway`, `wasi`, `workflow_run`
-//!    with its parts, `events`, `session_state`, `effects`, and `state`, which holds them.
+//! 3. The parts of a store: `rate`, `redact`, `console`, `output`, `gateway`, `wasi`, `worker_core`,
+//!    `workflow_run` with its parts, `events`, `session_state`, `effects`, and `state`, which holds them.
 //! 4. The host interfaces: `host_calls`, `http_calls`, `blobs`, `cluster_calls`, `action_calls`,
 //!    `workflow_writes`, `lock_calls`, `workflow_entries`, `workflow_end`, `workflow_calls`,
-//!    `session_calls`, `metric_calls`, `file_calls`, `wasi_calls`, `standard_calls`.
+//!    `session_calls`, `source_worker`, `metric_calls`, `file_calls`, `wasi_calls`, `standard_calls`.
 //! 5. Linking, admission and execution: `program`, `shape`, `host`, `instance`.
 
 mod action_calls;
@@ -47,11 +47,13 @@ mod session_calls;
 mod session_state;
 mod settings;
 mod shape;
+mod source_worker;
 mod standard_calls;
 mod state;
 mod wasi;
 mod wasi_calls;
 mod work;
+mod worker_core;
 pub mod workflow;
 mod workflow_calls;
 mod workflow_children;

@@ -13,7 +13,7 @@ mod stream_socket;
 mod stream_submit;
 mod stream_weights;
 pub(super) mod stream_work;
-mod worker;
+pub(super) mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -21,7 +21,8 @@ pub(super) mod task_watch;
 pub(super) mod tickets;
 
 use quorate_types::http::{
-    EventInput, ExplanationResponse, Fail, ProgressResponse, Renew, Renewed, label_warning,
+    EventInput, ExplanationResponse, Fail, ProgressResponse, Renew, Renewed, ResultEffects,
+    TaskReport, label_warning,
 };
 use quorate_types::queue::LabelFilter;
 use quorate_types::run::RunView;
@@ -29,7 +30,7 @@ use quorate_types::service::op;
 use quorate_types::session::{StateAppends, StateChanges};
 use quorate_types::suggest::closest_match;
 use quorate_types::worker::{AttemptEnd, WorkerRequest};
-use quorate_types::{Payload, Request, TaskState, Token};
+use quorate_types::{Payload, Request, TaskId, TaskState, Token};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -111,7 +112,27 @@ pub(crate) struct Complete {
 }
 
 pub(crate) async fn complete(input: &Input, body: Complete) -> ApiResult<NoContent> {
-    let id = input.id()?;
+    complete_leased(input, input.id()?, body).await
+}
+
+/// Takes the report of a worker core, which has a result or a failure.
+pub(crate) async fn finish(
+    input: &Input,
+    report: TaskReport,
+    effects: Option<ResultEffects>,
+) -> ApiResult<NoContent> {
+    let TaskReport { task, token, result, error, retry } = report;
+    if let Some(reason) = error {
+        return input.commit(Request::Fail(task, token, reason, retry)).await;
+    }
+
+    let effects = effects.map(|effects| (effects.state, effects.append, effects.events));
+    let (state, append, events) = effects.unwrap_or_default();
+    let body = Complete { token, result: result.unwrap_or_default(), state, append, events };
+    complete_leased(input, task, body).await
+}
+
+async fn complete_leased(input: &Input, id: TaskId, body: Complete) -> ApiResult<NoContent> {
     let Complete { token, result, state, append, events } = body;
     check_payload(input, "the result", &result).await?;
     let leased = LeasedTask {

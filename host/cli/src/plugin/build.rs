@@ -61,7 +61,7 @@ pub(crate) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
             write(&dir.join(&component), read(&dir.join("target").join(built))?)?;
         }
         Lang::Js | Lang::Ts => js::build(dir, project)?,
-        Lang::Python => python::build(dir, project, imports_http)?,
+        Lang::Python => python::build(dir, project)?,
         Lang::C => c::build(dir, project)?,
         Lang::Go => go::build(dir, project)?,
     }
@@ -74,11 +74,11 @@ pub(crate) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
     Ok(dir.strip_prefix(".").unwrap_or(dir).join(component))
 }
 
-/// Builds the interpreter for workers from source, which reaches its node through `wasi:http`.
+/// Builds the interpreter for workers from source.
 pub(super) fn build_interpreter(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
     let _progress = Progress::spinner("building the interpreter");
     if project.lang == Lang::Python {
-        python::build(dir, project, |_world| true)?;
+        python::build_interpreter(dir, project)?;
     } else {
         js::build(dir, project)?;
     }

@@ -18,7 +18,6 @@ use quorate_signing::council::Signer;
 use quorate_storage::{DirectoryId, Identity, Log, LogOptions};
 use quorate_transport::Transport;
 use quorate_types::doctor::{DiskSpace, Resources};
-use quorate_types::http_egress::LocalApi;
 use quorate_types::service::BorrowedFuture;
 use quorate_types::span::Tracer;
 use quorate_types::text::error_chain;
@@ -33,6 +32,7 @@ use crate::error::StartError;
 use crate::metrics::MetricSources;
 use crate::network::{StartupState, TransportConnector, serve_joins};
 use crate::plugins::Components;
+use crate::plugins::agent_env::AgentApi;
 use crate::plugins::agent_env::SharedEnv;
 use crate::plugins::local_agents::LocalAgents;
 use crate::plugins::policies::Policies;
@@ -126,8 +126,8 @@ impl Node {
         Arc::new(self.parts.handle.clone())
     }
 
-    /// Gives workers from source their API, for as long as the caller holds it. They wait until then.
-    pub fn attach_api(&self, api: &Arc<dyn LocalApi>) {
+    /// Gives the agents their API, for as long as the caller holds it. Workflows wait until then.
+    pub fn attach_api(&self, api: &Arc<AgentApi>) {
         self.parts.shared_env.attach_api(api);
     }
 

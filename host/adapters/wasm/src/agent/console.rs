@@ -59,7 +59,7 @@ pub(super) struct Console {
     line_bytes_max: usize,
     /// Whether the standard streams reach the log, which needs the `log` grant.
     logs_streams: bool,
-    redactor: Redactor,
+    redactor: Arc<Redactor>,
     label: WorkLabel,
     /// The unfinished line of each stream. The end of an overlong line is dropped.
     partial: [Vec<u8>; 2],
@@ -72,9 +72,10 @@ impl Console {
         limits: &AgentLimits,
         limit: LogLimit,
         logs_streams: bool,
+        redactor: Arc<Redactor>,
     ) -> SharedConsole {
         Arc::new(Mutex::new(Self {
-            redactor: Redactor::new(&env.secret_values()),
+            redactor,
             env,
             limit,
             lines_max: limits.log_lines_max,

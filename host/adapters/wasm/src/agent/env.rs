@@ -5,8 +5,10 @@ use quorate_types::agent::AgentDetail;
 use quorate_types::gossip::{GossipEntry, GossipPage, GossipWrite, GossipWritten};
 use quorate_types::http_egress::{EgressError, EgressErrorKind, EgressRequest, EgressResponse};
 use quorate_types::kv::{Expect, Revision};
+use quorate_types::problem::Problem;
 use quorate_types::service::ReplyFuture;
 use quorate_types::swarm::{SwarmLeader, SwarmMember, SwarmReply};
+use quorate_types::worker_stream::{WorkAnswer, WorkRequest};
 use quorate_types::{AgentId, Digest, Incarnation, RequestError};
 
 use super::actions::ActionsEnv;
@@ -175,6 +177,12 @@ pub trait AgentEnv: Send + Sync + 'static {
     ) -> ReplyFuture<Result<EgressResponse, EgressError>> {
         let reason = "the API is not available in this environment";
         Box::pin(std::future::ready(Err(EgressErrorKind::Invalid.because(reason))))
+    }
+
+    /// Answers a request of the worker core about one of the agent's own tasks.
+    fn serve(&self, _request: WorkRequest) -> ReplyFuture<Result<WorkAnswer, Box<Problem>>> {
+        let refusal = unsupported("the API");
+        Box::pin(async { refusal.await.map_err(|error| Box::new(error.into())) })
     }
 
     /// Whether the agent or its node is stopping, or the node is drained.

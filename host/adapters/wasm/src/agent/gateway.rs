@@ -1,20 +1,20 @@
-//! The host interface of a worker from source: HTTP requests to `http://quorate.internal`, which the
-//! node answers in its own process.
-//!
-//! It is HTTP because that is the one kind of I/O for which both interpreters' event loops can wait.
-//! Stored components depend on these routes, so they never change.
+//! The HTTP requests of a worker from source to `http://quorate.internal`, which the node answers in
+//! its own process. Stored components depend on these routes, so they never change.
 //!
 //! | Route | Purpose |
 //! |---|---|
 //! | `/v1/…` | The HTTP API, as a worker of the deployment's namespace, within the grants |
-//! | `POST /sandbox/output` | Sends the body as the next part of the current call's reply |
-//! | `GET /sandbox/notice` | Waits, and answers `cancel` when the work has ended, or `drain` when the node hands its work over. With `?after=drain`, only the former. |
-//! | `POST /sandbox/redact` | Takes the `cause` of a failed step, and returns it as the journal would |
 //! | `GET /sandbox/files/PATH` | Reads a file of the source |
 //!
-//! The input of a task is its lease in the worker protocol, and the guest reports the attempt's end
-//! through the API. A call's reply is the result of `handle`. The content type of a broadcast ends
-//! with `; quorate-swarm=NAME`.
+//! A deployment of release 0.1.0 carries a library that runs its jobs itself, instead of importing
+//! `quorate:worker/core`. The input of its task is the lease in the worker protocol, and it reports
+//! the attempt's end through the API. A call's reply is the result of `handle`. The content type of
+//! a broadcast ends with `; quorate-swarm=NAME`. Only that library has these routes:
+//!
+//! | Route | Purpose |
+//! |---|---|
+//! | `POST /sandbox/output` | Sends the body as the next part of the current call's reply |
+//! | `GET /sandbox/notice` | Waits, and answers `cancel` when the work has ended, or `drain` when the node hands its work over. With `?after=drain`, only the former. |
 
 mod permissions;
 mod redaction;
@@ -43,7 +43,7 @@ use crate::files::archive::Tree;
 /// The interval at which a request for a notice checks whether the node is drained.
 const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The work that an instance is running.
+/// The work that the library of release 0.1.0 is running.
 #[derive(Clone)]
 pub(super) struct CurrentWork {
     pub(super) task: Option<TaskId>,
@@ -58,13 +58,17 @@ pub(super) struct Gateway {
     env: Arc<dyn AgentEnv>,
     grants: Grants,
     archive: Bytes,
-    redactor: Redactor,
+    redactor: Arc<Redactor>,
     work: Mutex<Option<CurrentWork>>,
 }
 
 impl Gateway {
-    pub(super) fn new(env: Arc<dyn AgentEnv>, grants: Grants, archive: Bytes) -> Self {
-        let redactor = Redactor::new(&env.secret_values());
+    pub(super) fn new(
+        env: Arc<dyn AgentEnv>,
+        grants: Grants,
+        archive: Bytes,
+        redactor: Arc<Redactor>,
+    ) -> Self {
         Self { env, grants, archive, redactor, work: Mutex::default() }
     }
 
@@ -114,10 +118,6 @@ impl Gateway {
 
         Ok(match (request.method.as_str(), route) {
             ("POST", "output") => write_output(work, &request.body).await,
-            ("POST", "redact") => {
-                let redacted = self.redactor.cause(&request.body, usize::MAX);
-                response(StatusCode::OK, redacted.map_or_else(|| request.body.clone(), Bytes::from))
-            }
             ("GET", "notice") => {
                 let notice = self.next_notice(work, query == "after=drain").await;
                 response(StatusCode::OK, Bytes::from_static(notice.as_bytes()))

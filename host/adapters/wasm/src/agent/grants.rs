@@ -12,6 +12,8 @@ const REPLAY: &str = "quorate:replay/replay@0.1.0";
 const SESSION: &str = "quorate:session/session@0.1.0";
 /// Needs no grant, because it affects only the work that the agent itself gets.
 const METRICS: &str = "quorate:metrics/metrics@0.1.0";
+/// Needs no grant, because the node checks each request of the core.
+pub(super) const CORE: &str = "quorate:worker/core@0.1.0";
 
 /// A permission. All but `Files` and `Api` allow an interface of Quorate's own packages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -205,7 +207,7 @@ impl Grants {
     }
 
     pub(crate) fn check(self, import: &str) -> Result<(), AdmitError> {
-        if same_contract(import, TYPES) || same_contract(import, METRICS) {
+        if [TYPES, METRICS, CORE].iter().any(|free| same_contract(import, free)) {
             return Ok(());
         }
         let found = Grant::of_import(import);

@@ -11,13 +11,14 @@ use wasmtime::{Engine, Store};
 
 use super::console::LogLimit;
 use super::env::{AgentEnv, NoEnv};
-use super::grants::{Grant, Grants};
+use super::grants::{CORE, Grant, Grants};
 use super::shape::{Entry, Linked, Shape};
 use super::state::AgentState;
 use crate::agent::bindings::exports::quorate::agent::working;
 use crate::compile::cache::CompileCache;
 use crate::compile::subprocess::CompilerCommand;
 use crate::compile::{CompileCounts, Compiler};
+use crate::contract::same_contract;
 use crate::engine::{self, CompileMode};
 use crate::error::{AdmitError, HostError};
 use crate::files::{SOURCE_PATH, Unpacked};
@@ -67,6 +68,8 @@ pub struct AgentComponent {
 pub(super) struct WorkerSource {
     pub(super) description: Description,
     pub(super) archive: Bytes,
+    /// False for release 0.1.0, whose library runs its jobs itself.
+    pub(super) imports_core: bool,
     /// The files on this node's disk, from the first instance on.
     pub(super) unpacked: OnceCell<Arc<Unpacked>>,
 }
@@ -162,6 +165,7 @@ impl AgentHost {
         let source = source.map(|Source { description, archive, .. }| WorkerSource {
             description,
             archive: Bytes::copy_from_slice(archive),
+            imports_core: outline.imports.iter().any(|import| same_contract(import, CORE)),
             unpacked: OnceCell::new(),
         });
 
@@ -194,6 +198,11 @@ impl AgentComponent {
     /// Whether this is a worker from source.
     pub const fn is_source(&self) -> bool {
         self.source.is_some()
+    }
+
+    /// Whether this is a worker from source for which the node runs the core.
+    pub fn imports_core(&self) -> bool {
+        self.source.as_ref().is_some_and(|source| source.imports_core)
     }
 
     /// Describes a worker from source to the cluster.

@@ -24,7 +24,7 @@ use super::host::AgentComponent;
 use super::program::Launch;
 use super::settings::AgentSettings;
 use super::shape::{Entry, Shape};
-use super::state::AgentState;
+use super::state::{AgentState, Link};
 use super::work::{AgentFault, Completion, Turn, Work, WorkKind};
 use crate::agent::bindings::exports::quorate::agent::working;
 use crate::files::{AgentFiles, FileError, InstanceFiles};
@@ -265,13 +265,22 @@ impl AgentInstance {
             store.set_hostcall_fuel(PREVIEW_1_CALL_BYTES_MAX);
         }
 
+        if component.imports_core() {
+            // A batch may have a step's result, which can be as large as a blob.
+            let limit = component.shared.limits.held_bytes_max;
+            store.set_hostcall_fuel(usize::try_from(limit).unwrap_or(usize::MAX));
+        }
+
         let state = store.data_mut();
         state.limiter.memory_bytes_max = component.memory_limit(settings.memory_bytes);
 
         if let Some(source) = &component.source {
             let env = Arc::clone(&state.env);
             let archive = source.archive.clone();
-            state.gateway = Some(Arc::new(Gateway::new(env, component.grants, archive)));
+            let redactor = Arc::clone(&state.redactor);
+            state.gateway = Some(Arc::new(Gateway::new(env, component.grants, archive, redactor)));
+            state.link =
+                source.imports_core.then(|| Link::Unconfigured(component.digest().short()));
         }
 
         if let Some(files) = settings.files.as_ref().filter(|_files| component.imports_files) {

@@ -53,6 +53,18 @@ impl Redactor {
         Self { values }
     }
 
+    pub(super) const fn is_empty(&self) -> bool {
+        self.values.is_empty()
+    }
+
+    /// Returns an error or a note without secrets, if it had any. The API would refuse a text that
+    /// the marks have made longer than `bytes_max`.
+    pub(super) fn text(&self, data: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
+        let text = String::from_utf8_lossy(data);
+        let has_secret = self.apply(&text, usize::MAX / 2) != text;
+        has_secret.then(|| self.apply(&text, bytes_max).into_bytes())
+    }
+
     /// Returns how many bytes past a cut are needed to recognize a value that spans the cut.
     pub(super) fn lookahead(&self) -> usize {
         self.values.iter().map(String::len).max().unwrap_or(0)

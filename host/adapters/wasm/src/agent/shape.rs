@@ -9,6 +9,7 @@ use super::bindings::quorate::{actions, cluster, host, metrics, replay, session,
 use super::bindings::{Agent, AgentPre};
 use super::grants::{Grant, Grants, WORLD};
 use super::program::Program;
+use super::source_worker;
 use super::standard_calls;
 use super::state::AgentState;
 use super::wasi_calls;
@@ -115,10 +116,11 @@ fn is_standard(import: &str) -> Result<bool, AdmitError> {
     Err(AdmitError::OtherVersion { found: import.to_owned(), known })
 }
 
-/// Adds the granted interfaces to the linker, and `metrics`, which needs no grant.
+/// Adds the granted interfaces to the linker, and those that need no grant.
 fn link_granted(linker: &mut Linker<AgentState>, grants: Grants) -> wasmtime::Result<()> {
     type Own = HasSelf<AgentState>;
 
+    source_worker::link(linker)?;
     metrics::metrics::add_to_linker::<_, Own>(linker, |state| state)?;
     Grant::ALL.into_iter().filter(|grant| grants.has(*grant)).try_for_each(|grant| match grant {
         Grant::Log => host::log::add_to_linker::<_, Own>(linker, |state| state),

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use quorate_bridge::Bridge;
 use quorate_types::progress::Listener;
 use quorate_types::rng::Rng;
 use quorate_types::routing::Metrics;
-use quorate_types::{Digest, Payload, TraceId};
+use quorate_types::{Digest, Payload, TaskId, TraceId};
 use wasmtime::component::{ResourceTable, ResourceTableError};
 use wasmtime_wasi::{WasiCtxBuilder, WasiCtxView, WasiView};
 use wasmtime_wasi_http::{WasiHttpCtxView, WasiHttpView};
@@ -16,8 +17,10 @@ use super::env::AgentEnv;
 use super::gateway::Gateway;
 use super::grants::{Grant, Grants};
 use super::rate::RateLimiter;
+use super::redact::Redactor;
 use super::wasi::{Outgoing, Wasi, context_builder};
 use super::work::{AgentFault, Work, WorkKind};
+use super::worker_core::{Hosted, Node};
 use super::workflow_run::Run;
 use crate::agent::bindings::quorate::common::types::Fault;
 use crate::files::InstanceFiles;
@@ -30,6 +33,13 @@ use crate::trap::Abort;
 /// Limit on reply parts and progress reports per second. Each is an input to the event loop.
 const OUTPUTS_PER_SECOND_MAX: u32 = 1_000;
 
+/// The core of a worker from source.
+pub(super) enum Link {
+    /// The instance has yet to declare its handlers, which have this version.
+    Unconfigured(String),
+    Ready(Arc<Hosted<Bridge>>),
+}
+
 pub(crate) struct AgentState {
     pub(crate) env: Arc<dyn AgentEnv>,
     pub(crate) limits: AgentLimits,
@@ -41,6 +51,9 @@ pub(crate) struct AgentState {
     pub(super) rng: Rng,
     pub(super) grants: Grants,
     pub(super) console: SharedConsole,
+    pub(super) redactor: Arc<Redactor>,
+    /// Present if the guest imports `quorate:worker/core`.
+    pub(super) link: Option<Link>,
     /// Present for a worker from source.
     pub(super) gateway: Option<Arc<Gateway>>,
     wasi: Option<Box<Wasi>>,
@@ -85,8 +98,14 @@ impl AgentState {
         let reservation = Reservation::of(memory);
         let limiter = MemoryLimiter::within(&limits.shape).sharing(reservation);
 
+        let redactor = Arc::new(Redactor::new(&env.secret_values()));
+        let has_log = grants.has(Grant::Log);
+        let console = Console::new(Arc::clone(&env), &limits, log, has_log, Arc::clone(&redactor));
+
         Self {
-            console: Console::new(Arc::clone(&env), &limits, log, grants.has(Grant::Log)),
+            console,
+            redactor,
+            link: None,
             buffers: Buffers::new(limits.held_bytes_max, memory),
             env,
             limits,
@@ -117,6 +136,17 @@ impl AgentState {
     pub(super) fn effects(&self) -> Result<Arc<PendingEffects>, Fault> {
         let reason = "a call has no session and no events; submit a task instead";
         self.effects.clone().ok_or_else(|| Fault::Invalid(reason.to_owned()))
+    }
+
+    /// The services for a core that runs this task, or a call.
+    pub(super) fn node(&self, task: Option<TaskId>) -> Node {
+        Node {
+            env: Arc::clone(&self.env),
+            grants: self.grants,
+            redactor: Arc::clone(&self.redactor),
+            buffers: self.buffers.clone(),
+            task,
+        }
     }
 
     /// Applies the output rate limit. The error is the delay until the next window, in ms.

@@ -25,6 +25,7 @@ mod passthrough;
 mod programs;
 mod routing_builtins;
 mod wasi;
+mod worker_core;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -7,6 +7,7 @@
 pub(crate) mod corpus;
 #[path = "../../rust_targets.rs"]
 mod rust_targets;
+pub(crate) mod source;
 pub(crate) mod wasi;
 
 use std::collections::BTreeMap;

@@ -28,6 +28,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use self::credits::{Deliverer, Latest};
 use self::reports::Reports;
 use self::requests::Table;
+pub(crate) use self::requests::serve_hosted;
 use super::stream_socket::{Peer, Protocol, StreamError};
 use super::{Running, bounded};
 use crate::routes::agents::exchange::namespace_limit;

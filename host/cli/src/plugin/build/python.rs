@@ -7,7 +7,7 @@ use std::{env, fs};
 use anyhow::Context as _;
 use quorate_node::WitWorld;
 
-use super::{HTTP_WIT, add_http_world, install_if_changed, read, remove_dir, write};
+use super::{HTTP_WIT, add_http_world, imports_http, install_if_changed, read, remove_dir, write};
 use crate::plugin::project::{Project, World};
 use crate::plugin::tools::{COMPONENTIZE_PY, program, run};
 
@@ -15,15 +15,23 @@ const REQUIREMENTS: &str = "requirements.txt";
 const PACKAGES: &str = "target/packages";
 const CONSTRAINTS: &str = "target/constraints.txt";
 const COMBINED_WIT: &str = "target/combined.wit";
+const COMMON_TYPES: &str = "quorate:common/types@0.1.0";
 
 /// The version of the interpreter that componentize-py embeds.
 const PYTHON_VERSION: &str = "3.14";
 
-pub(super) fn build(
-    dir: &Path,
-    project: &Project,
-    needs_http: fn(&WitWorld) -> bool,
-) -> anyhow::Result<()> {
+pub(super) fn build(dir: &Path, project: &Project) -> anyhow::Result<()> {
+    componentize(dir, project, world_arguments(dir, project.world)?)
+}
+
+/// The interpreter's world includes the runtime's, whose modules get their usual names.
+pub(super) fn build_interpreter(dir: &Path, project: &Project) -> anyhow::Result<()> {
+    let mut arguments = vec![format!("--world={}", project.world.wit())];
+    arguments.extend(module_names(COMMON_TYPES, &add_http_world(dir)?.interfaces()));
+    componentize(dir, project, arguments)
+}
+
+fn componentize(dir: &Path, project: &Project, world: Vec<String>) -> anyhow::Result<()> {
     let tool = COMPONENTIZE_PY.install_dir()?;
     let paths = [".", "target/runtime"].into_iter().chain(install_packages(dir)?);
     let entry = match project.world {
@@ -32,7 +40,7 @@ pub(super) fn build(
     };
     run(program(tool.join("bin/componentize-py"))
         .args(["--quiet", "--wit-path", "wit"])
-        .args(world_arguments(dir, project.world, needs_http)?)
+        .args(world)
         .args(["componentize", entry, "--output", &project.component()])
         .args(paths.flat_map(|path| ["--python-path", path]))
         .env("PYTHONPATH", tool)
@@ -40,15 +48,11 @@ pub(super) fn build(
 }
 
 /// Selects the project's world, with `wasi:http` added if the agent may send requests.
-fn world_arguments(
-    dir: &Path,
-    world: World,
-    needs_http: fn(&WitWorld) -> bool,
-) -> anyhow::Result<Vec<String>> {
+fn world_arguments(dir: &Path, world: World) -> anyhow::Result<Vec<String>> {
     let unchanged = vec![format!("--world={}", world.wit())];
     // componentize-py explains what is wrong with an invalid world.
     let own = WitWorld::read(&dir.join("wit"), world.wit());
-    let Some(own) = own.ok().filter(needs_http) else { return Ok(unchanged) };
+    let Some(own) = own.ok().filter(imports_http) else { return Ok(unchanged) };
     let added = add_http_world(dir)?.interfaces();
 
     // componentize-py renames the modules of interfaces that share a name. A project that imports
@@ -66,13 +70,19 @@ fn world_arguments(
         format!("--wit-path={HTTP_WIT}"),
         format!("--wit-path={COMBINED_WIT}"),
         "--world=quorate:build/all".to_owned(),
-        format!("--import-interface-name={common_types}=types"),
     ];
-    for interface in added {
-        let module = module_name(&interface);
+    arguments.extend(module_names(common_types, &added));
+    Ok(arguments)
+}
+
+/// The arguments that keep the modules of the runtime's interfaces apart from the project's.
+fn module_names(common_types: &str, of_runtime: &[String]) -> Vec<String> {
+    let mut arguments = vec![format!("--import-interface-name={common_types}=types")];
+    for interface in of_runtime {
+        let module = module_name(interface);
         arguments.push(format!("--import-interface-name={interface}=runtime_{module}"));
     }
-    Ok(arguments)
+    arguments
 }
 
 /// Returns `monotonic_clock` for `wasi:clocks/monotonic-clock@0.2.1`.

@@ -19,8 +19,14 @@ include!(concat!(env!("OUT_DIR"), "/interpreter_files.rs"));
 
 const WORKING: &str = include_str!("../../../../../wit/agent/working.wit");
 const TYPES: &str = include_str!("../../../../../wit/common/types.wit");
-/// The world imports nothing, so that the component links with any grants.
-const WORLD: &str = "world agent {\n  export working;\n}\n";
+const CORE: &str = include_str!("../../../../../wit/worker/core.wit");
+/// No import needs a grant, so the component links with any grants.
+const WORLD: &str = "world agent {
+  include quorate:runtime/http;
+  import quorate:worker/core@0.1.0;
+  export working;
+}
+";
 
 /// Exists once the project's files do.
 const WRITTEN: &str = ".written";
@@ -54,6 +60,8 @@ impl Interpreter {
         let mut files: Vec<(&str, String)> = vec![
             ("wit/working.wit", format!("{interface}{WORLD}")),
             ("wit/deps/common/types.wit", TYPES.to_owned()),
+            ("wit/deps/runtime/http.wit", templates::HTTP_WORLD.to_owned()),
+            ("wit/deps/worker/core.wit", CORE.to_owned()),
         ];
         files.extend(embedded.iter().map(|(path, text)| (*path, (*text).to_owned())));
         files.extend(requirements.map(|text| ("requirements.txt", text)));

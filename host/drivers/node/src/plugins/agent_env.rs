@@ -21,9 +21,11 @@ use quorate_types::kv::{
     Op, OpResult, OperationResult, RequestId, RequestIdAllocator, Revision, Value,
     is_unmet_expectation,
 };
+use quorate_types::problem::Problem;
 use quorate_types::service::op::{self, unexpected_reply};
 use quorate_types::service::{Consistency, NodePhase, ReplyFuture};
 use quorate_types::view::{CallEvent, CallSpec};
+use quorate_types::worker_stream::{WorkAnswer, WorkRequest};
 use quorate_types::{AgentId, Digest, Incarnation, NodeService, Payload, RequestError};
 use quorate_wasm::agent::workflow::JournalEnv;
 use quorate_wasm::{AgentCall, AgentEnv, ClusterEnv};
@@ -47,11 +49,30 @@ pub(crate) struct Role {
     pub(crate) key_owner: String,
 }
 
+type Answer = ReplyFuture<Result<WorkAnswer, Box<Problem>>>;
+type Serve = dyn Fn(&str, &str, WorkRequest) -> Answer + Send + Sync;
+
+/// The API that a node's agents reach without a socket.
+pub struct AgentApi {
+    pub(super) http: Arc<dyn LocalApi>,
+    serve: Box<Serve>,
+}
+
+impl AgentApi {
+    /// `serve` takes an agent's namespace and name, and a request of its worker core.
+    pub fn new(
+        http: Arc<dyn LocalApi>,
+        serve: impl Fn(&str, &str, WorkRequest) -> Answer + Send + Sync + 'static,
+    ) -> Self {
+        Self { http, serve: Box::new(serve) }
+    }
+}
+
 pub(crate) struct SharedEnv {
     /// Set once the node runs. The reference is weak because the node owns the agents.
     service: OnceLock<Weak<dyn NodeService>>,
-    /// The same for the API of workers from source, which refers to the node too.
-    api: OnceLock<Weak<dyn LocalApi>>,
+    /// The same for the API, which refers to the node too.
+    api: OnceLock<Weak<AgentApi>>,
     request_ids: Mutex<RequestIdAllocator>,
     http: HttpEgress,
 }
@@ -86,13 +107,13 @@ impl SharedEnv {
         assert!(is_first, "the service is attached only once");
     }
 
-    pub(crate) fn attach_api(&self, api: &Arc<dyn LocalApi>) {
+    pub(crate) fn attach_api(&self, api: &Arc<AgentApi>) {
         let is_first = self.api.set(Arc::downgrade(api)).is_ok();
         assert!(is_first, "the API is attached only once");
     }
 
     /// `None` while the node starts or stops.
-    pub(super) fn api(&self) -> Option<Arc<dyn LocalApi>> {
+    pub(super) fn api(&self) -> Option<Arc<AgentApi>> {
         self.api.get()?.upgrade()
     }
 
@@ -376,12 +397,20 @@ impl AgentEnv for AgentEnvironment {
             return held;
         }
         match self.shared_env.api() {
-            Some(api) => api.send(&self.namespace, &self.name, request),
+            Some(api) => api.http.send(&self.namespace, &self.name, request),
             None => {
                 let error = EgressErrorKind::Refused.because("the node is starting or stopping");
                 Box::pin(std::future::ready(Err(error)))
             }
         }
+    }
+
+    fn serve(&self, request: WorkRequest) -> Answer {
+        let Some(api) = self.shared_env.api() else {
+            let error = RequestError::Unavailable("the node is starting or stopping".to_owned());
+            return Box::pin(std::future::ready(Err(Box::new(error.into()))));
+        };
+        (api.serve)(&self.namespace, &self.name, request)
     }
 
     fn is_draining(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Finds the errors, notes and events in the reports of a worker from source, and redacts them.
+//! Finds the errors, notes and events in the HTTP reports of release 0.1.0's library, and redacts them.
 //!
 //! Results and the values of steps stay as they are, as they do for a component.
 
@@ -14,23 +14,17 @@ use crate::agent::redact::Redactor;
 /// Returns the body of a report with this `action` without secrets, if it had any.
 pub(super) fn redacted(redactor: &Redactor, action: &str, body: &[u8]) -> Option<Bytes> {
     let may_have_text = ["fail", "pause", "defer", "progress", "journal", "events", "complete"];
-    if redactor.lookahead() == 0 || !may_have_text.contains(&action) {
+    if redactor.is_empty() || !may_have_text.contains(&action) {
         return None;
     }
     let mut report: Value = serde_json::from_slice(body).ok()?;
 
-    let text = |data: &[u8], bytes_max: usize| {
-        let text = String::from_utf8_lossy(data);
-        let has_secret = redactor.apply(&text, usize::MAX / 2) != text;
-        // The API would refuse a text that the marks have made too long.
-        has_secret.then(|| redactor.apply(&text, bytes_max).into_bytes())
-    };
-    let error = |data: &[u8]| text(data, REASON_BYTES_MAX);
+    let error = |data: &[u8]| redactor.text(data, REASON_BYTES_MAX);
     let event = |data: &[u8]| redactor.event(data, INLINE_BYTES_MAX);
     let cause = |data: &[u8]| redactor.cause(data, note::VALUE_BYTES_MAX);
 
     let mut has_changed = replace(&mut report, "reason", error);
-    has_changed |= replace(&mut report, "note", |data| text(data, NOTE_BYTES_MAX));
+    has_changed |= replace(&mut report, "note", |data| redactor.text(data, NOTE_BYTES_MAX));
     for item in items(&mut report, "events") {
         has_changed |= replace(item, "data", event);
     }

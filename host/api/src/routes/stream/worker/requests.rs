@@ -6,6 +6,7 @@ use quorate_types::access::Role;
 use quorate_types::error::check_size;
 use quorate_types::http::{CallOutput, ResponsePart, TaskIds, TaskOutput};
 use quorate_types::limits::KEY_BYTES_MAX;
+use quorate_types::problem::Problem;
 use quorate_types::routing::check_metrics;
 use quorate_types::service::{Consistency, StateQuery, op};
 use quorate_types::worker::WorkerRequest;
@@ -17,7 +18,7 @@ use super::{WorkerStream, entries, problem};
 use crate::routes::agents::registration::{self, RegistrationBody};
 use crate::routes::agents::{agent_search, attempts};
 use crate::routes::stream::stream_socket::Peer;
-use crate::routes::tasks::{journal, sessions, task_events};
+use crate::routes::tasks::{self, journal, sessions, task_events};
 use crate::server::audit::AuditLine;
 use crate::server::outbox::Urgency;
 use crate::server::ownership::{Resource, check_resource};
@@ -153,6 +154,19 @@ pub(super) async fn serve(
         (None, _) => {}
     }
     stream.answer(id, answer, urgency).await;
+}
+
+/// Serves a request of a core that this node runs. Its results do not wait for an exchange.
+pub(crate) async fn serve_hosted(
+    input: &Input,
+    request: WorkRequest,
+) -> Result<WorkAnswer, Box<Problem>> {
+    let WorkRequest::Finish(finish) = request else {
+        return run(input, request).await.map_err(problem);
+    };
+
+    let finished = Box::pin(tasks::finish(input, finish.report, finish.effects)).await;
+    finished.map(|_no_content| WorkAnswer::Done).map_err(problem)
 }
 
 /// Like every `DELETE`, the end of a registration has a line in the audit log.

@@ -10,7 +10,7 @@ use quorate_kernel::WorkOrder;
 use quorate_types::progress::{AgentUpdate, Listener, ReadPosition};
 use quorate_types::{Digest, Payload};
 use quorate_wasm::agent::Completion;
-use quorate_wasm::{AgentComponent, AgentFault, AgentInstance, Level, Work};
+use quorate_wasm::{AgentComponent, AgentFault, AgentInstance, Level};
 use tokio::sync::{Notify, watch};
 
 use super::{HostedAgent, Identity, Idle, role_of, work_of};
@@ -31,15 +31,17 @@ impl HostedAgent {
         let Some(api) = self.env.shared_env.api() else {
             return Err(AgentFault::Unavailable(STARTING_RETRY_MS));
         };
-        let lease = order.lease.take().map(|lease| Payload::Inline(api.lease_json(*lease)));
+        let is_task = order.lease.is_some();
+        let mut lease = order.lease.take().map(|lease| *lease);
+        if let Some(lease) = lease.take_if(|_lease| !component.imports_core()) {
+            order.input = Payload::Inline(api.http.lease_json(lease));
+        }
         // The node must be able to stop while this work runs.
         drop(api);
 
-        let is_task = lease.is_some();
         let permit = self.slot(order.start_within).await?;
         let of = (Digest::default(), order.incarnation, role_of(&order));
         let work = work_of(order);
-        let work = Work { input: lease.unwrap_or(work.input), ..work };
 
         let (_cancel_on_drop, wanted) = watch::channel(());
         let attempt = tokio::spawn(async move {
@@ -56,7 +58,7 @@ impl HostedAgent {
             if wanted.has_changed().is_ok() {
                 // The notification fails only if the node is stopping.
                 listener(AgentUpdate::Started).ok();
-                result = instance.run_worker(work, (listener, position), wanted).await;
+                result = instance.run_worker(work, lease, (listener, position), wanted).await;
             }
             if let (Err(AgentFault::Failed(reason)), false) = (&result, instance.is_running()) {
                 self.env.log.keep(Level::Error, reason);

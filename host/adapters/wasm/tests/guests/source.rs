@@ -1,0 +1,111 @@
+//! A stand-in for an interpreter, which follows a script of calls to `quorate:worker/core`.
+
+use std::fmt::Write as _;
+
+use super::{agent_core, package, wit, wrap};
+
+const IMPORTS: &str = r#"(module
+    (import "quorate:worker/core@0.1.0" "configure" (func $configure (param i32 i32)))
+    (import "quorate:worker/core@0.1.0" "send" (func $send (param i32 i32 i32 i32)))
+    (import "quorate:worker/core@0.1.0" "receive" (func $receive (param i32)))
+    (import "quorate:worker/core@0.1.0" "is-idle" (func $is_idle (result i32)))
+    (import "quorate:worker/core@0.1.0" "subscribe" (func $subscribe (result i32)))
+    (import "wasi:io/poll@0.2.1" "[method]pollable.block" (func $block (param i32)))
+    (import "wasi:io/poll@0.2.1" "[resource-drop]pollable" (func $drop (param i32)))
+    (func $await (local $pollable i32)
+      (call $block (local.tee $pollable (call $subscribe)))
+      (call $drop (local.get $pollable))
+      (call $receive (i32.const 512)))"#;
+
+const WORLD: &str = "package test:guest; world interpreter {
+    import quorate:worker/core@0.1.0;
+    export quorate:agent/working@0.1.0;
+}";
+
+const SETTINGS: &str = r#"{"handlers": {"dig": {}}}"#;
+
+/// The texts of a script lie between the fixed addresses and the heap.
+const TEXTS_START: usize = 1024;
+const TEXTS_END: usize = 4096;
+
+/// A part of a guest's `handle`. The first job of an instance has the number 1.
+#[derive(Clone, Copy)]
+pub(crate) enum Act<'a> {
+    /// Blocks until the core has news, and discards it.
+    Await,
+    /// Sends messages and their data.
+    Send(&'a str, &'a str),
+    /// Sends the messages 256 times, each with 1 MiB of data, and with other letters for their `??`.
+    Flood(&'a str),
+    Configure,
+    /// Discards all news until the core is idle.
+    Finish,
+}
+
+#[derive(Default)]
+struct Texts {
+    segments: String,
+    length: usize,
+}
+
+impl Texts {
+    /// Returns the address of a new text.
+    fn place(&mut self, text: &str) -> usize {
+        let address = TEXTS_START + self.length;
+        self.length += text.len();
+        assert!(TEXTS_START + self.length <= TEXTS_END, "the script is too long");
+
+        write!(self.segments, "(data (i32.const {address}) {text:?})").unwrap();
+        address
+    }
+
+    /// Returns the arguments that pass a new text.
+    fn pass(&mut self, text: &str) -> String {
+        format!("(i32.const {}) (i32.const {})", self.place(text), text.len())
+    }
+}
+
+/// Builds an interpreter with the capability `dig`.
+pub(crate) fn interpreter(script: &[Act<'_>]) -> Vec<u8> {
+    let mut texts = Texts::default();
+    let configure = format!("(call $configure {})", texts.pass(SETTINGS));
+
+    let mut handle = String::new();
+    for act in script {
+        handle += &match *act {
+            Act::Await => "(call $await)".to_owned(),
+            Act::Send(messages, data) => {
+                format!("(call $send {} {})", texts.pass(messages), texts.pass(data))
+            }
+            Act::Flood(messages) => flood(texts.place(messages), messages),
+            Act::Configure => configure.clone(),
+            Act::Finish => "(loop (call $await) (br_if 0 (i32.eqz (call $is_idle))))".to_owned(),
+        };
+    }
+
+    let describe = r#"#describe") (result i32)"#;
+    let module = agent_core(&[], &format!("{handle} (call $inline (i32.const 0) (i32.const 0))"))
+        .replacen("(module", &format!("{IMPORTS} {}", texts.segments), 1)
+        .replace(describe, &format!("{describe} {configure}"));
+
+    let wasi = std::fs::read_to_string(wit().with_file_name("plugins/runtime/http.wit")).unwrap();
+    let own = ["common", "host", "agent", "worker"].map(|folder| package(&wit().join(folder)));
+    wrap(&module, &[&[wasi][..], &own, &[WORLD.to_owned()]].concat(), "test:guest/interpreter")
+}
+
+fn flood(address: usize, messages: &str) -> String {
+    let letters = address + messages.find("??").unwrap();
+    let length = messages.len();
+
+    format!(
+        "(drop (memory.grow (i32.const 16)))
+        (loop $more
+          (i32.store8 (i32.const {letters})
+            (i32.add (i32.const 97) (i32.shr_u (local.get $spare) (i32.const 4))))
+          (i32.store8 offset=1 (i32.const {letters})
+            (i32.add (i32.const 97) (i32.and (local.get $spare) (i32.const 15))))
+          (call $send (i32.const {address}) (i32.const {length}) (i32.const 0) (i32.const 1048576))
+          (local.set $spare (i32.add (local.get $spare) (i32.const 1)))
+          (br_if $more (i32.lt_u (local.get $spare) (i32.const 256))))"
+    )
+}
