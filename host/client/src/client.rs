@@ -175,7 +175,7 @@ impl Client {
         Self::assemble(Arc::new(Connector::new(token, ca, has_tls)?), nodes, timeout)
     }
 
-    fn assemble(
+    pub(crate) fn assemble(
         connector: Arc<Connector>,
         nodes: Vec<Url>,
         timeout: Duration,

@@ -11,6 +11,8 @@
 #![forbid(unsafe_code)]
 
 mod agents;
+#[doc(hidden)]
+pub mod binding;
 mod client;
 mod cluster;
 #[doc(hidden)]

@@ -7,6 +7,7 @@ mod failure;
 mod functions;
 mod job;
 pub(crate) mod metrics;
+pub(crate) mod network;
 mod replay_check;
 mod threads;
 mod version;

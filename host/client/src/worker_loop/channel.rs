@@ -14,7 +14,7 @@ use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use super::core::Core;
+use super::network::Engine;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::connector::Sender;
@@ -23,14 +23,14 @@ use crate::stream::dial::{io_cause, read};
 
 const READ_BYTES: usize = 256 << 10;
 
-pub(super) struct Channel {
+pub(super) struct Channel<E> {
     pub(super) client: Client,
-    pub(super) core: Arc<Core>,
+    pub(super) engine: Arc<E>,
     pub(super) id: ChannelId,
     pub(super) node: usize,
 }
 
-impl Channel {
+impl<E: Engine> Channel<E> {
     /// Ends early once `writes` has no sender.
     pub(super) async fn run(
         self,
@@ -79,7 +79,7 @@ impl Channel {
         let mut response =
             self.send(&sender, request, StatusCode::OK).await.map_err(explain_refusal)?;
         while let Some(chunk) = response.chunk().await.map_err(|error| self.broken(error))? {
-            self.core.with(|worker, now| worker.on_data(now, self.id, &chunk));
+            self.engine.input(|worker, now| worker.on_data(now, self.id, &chunk));
         }
         Ok(())
     }
@@ -120,7 +120,7 @@ impl Channel {
     async fn read(&self, mut reader: impl AsyncRead + Unpin) -> io::Result<()> {
         let mut buffer = Vec::with_capacity(READ_BYTES);
         while reader.read_buf(&mut buffer).await? > 0 {
-            self.core.with(|worker, now| worker.on_data(now, self.id, &buffer));
+            self.engine.input(|worker, now| worker.on_data(now, self.id, &buffer));
             buffer.clear();
         }
         Ok(())
@@ -141,7 +141,7 @@ impl Channel {
                 written = written => written?,
                 _closed = writes.recv() => break,
             }
-            self.core.with(|worker, _now| worker.on_written(self.id));
+            self.engine.input(|worker, _now| worker.on_written(self.id));
         }
         Ok(())
     }

@@ -17,6 +17,7 @@ use quorate_worker::{Config, Event, Failure, JobId, Transmit, WaitId, Worker};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::network::Engine;
 use super::workflow::Activity;
 
 /// A function that blocks does so on one of its latest waits. Waking all of a wide join would keep it
@@ -29,7 +30,7 @@ pub(crate) struct Core {
     epoch: Time,
     started: Instant,
     /// Wakes the driver.
-    pub(super) has_work: Notify,
+    has_work: Notify,
 }
 
 struct Inner {
@@ -125,6 +126,16 @@ impl Core {
     /// Cancels every function, because the driver is gone.
     pub(super) fn stop_functions(&self) {
         self.lock().0.functions.values_mut().for_each(Function::stop);
+    }
+}
+
+impl Engine for Core {
+    fn input(&self, input: impl FnOnce(&mut Worker, Time)) {
+        self.with(input);
+    }
+
+    fn has_work(&self) -> &Notify {
+        &self.has_work
     }
 }
 

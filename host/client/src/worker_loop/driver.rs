@@ -1,28 +1,21 @@
-//! Executes the core's orders: it owns the channels and the transfers, and starts the functions.
+//! Executes the core's orders: it starts the functions, and leaves the rest to the network.
 
-use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt as _, Stream, StreamExt as _};
+use futures::{Stream, StreamExt as _};
 use quorate_types::http::Registered;
-use quorate_worker::{
-    ChannelId, Config, Event, Fault, Functions, JobId, Mismatch, Service, Start, Ticket, Transmit,
-};
+use quorate_worker::{Config, Event, Fault, Functions, JobId, Mismatch, Service, Start};
 use tokio::sync::{mpsc, watch};
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::JoinSet;
 
-use super::channel::{self, Channel};
 use super::core::{Core, Order, Port};
+use super::network::{Network, Orders};
 use crate::client::Client;
 use crate::error::ClientError;
 
-/// Answers that a blob is unavailable before the core hears of it. The first node may be cut off.
-const OUTAGE_TRIES: u32 = 2;
 /// The limits of the time that a node gets for a request.
 const TRY_TIMEOUT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 
@@ -47,9 +40,6 @@ impl Running {
         service: Option<Service>,
         starter: Starter,
     ) -> Self {
-        // The blobs of many workers should not all pass through the first node.
-        client.prefer_random_node();
-
         let core = Core::new(Config {
             urls: client.nodes().iter().map(ToString::to_string).collect(),
             functions,
@@ -61,20 +51,9 @@ impl Running {
         let (on_registered, registered) = watch::channel(None);
         let (on_verdict, verdicts) = mpsc::unbounded_channel();
 
-        let driver = Driver {
-            client,
-            core: Arc::clone(&core),
-            starter,
-            writers: BTreeMap::new(),
-            channels: FuturesUnordered::new(),
-            transfers: JoinSet::new(),
-            transfer_handles: BTreeMap::new(),
-            unusable: None,
-            on_registered,
-            on_verdict,
-        };
+        let driver = Driver { core: Arc::clone(&core), starter, on_registered, on_verdict };
         // On a thread of the runtime, the driver needs no wake-up from the one that polls the sockets.
-        Self { core, registered, verdicts, driver: JoinSet::from_iter([driver.run()]) }
+        Self { core, registered, verdicts, driver: JoinSet::from_iter([driver.run(client)]) }
     }
 
     /// Drains at the first of `stops`, and leaves at the second.
@@ -101,16 +80,8 @@ pub(super) async fn exited(
 }
 
 struct Driver {
-    client: Client,
     core: Arc<Core>,
     starter: Starter,
-    /// Dropping a sender closes its channel. The core has one write at a time for each.
-    writers: BTreeMap<ChannelId, mpsc::UnboundedSender<Bytes>>,
-    channels: FuturesUnordered<BoxFuture<'static, (ChannelId, Result<(), ClientError>)>>,
-    transfers: JoinSet<Ticket>,
-    transfer_handles: BTreeMap<Ticket, AbortHandle>,
-    /// The latest error of a channel that no retry can repair.
-    unusable: Option<ClientError>,
     on_registered: watch::Sender<Option<Registered>>,
     on_verdict: mpsc::UnboundedSender<Verdict>,
 }
@@ -122,120 +93,49 @@ impl Drop for Driver {
 }
 
 impl Driver {
-    async fn run(mut self) -> Result<(), ClientError> {
-        let core = Arc::clone(&self.core);
-        let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
+    async fn run(self, client: Client) -> Result<(), ClientError> {
+        let mut network = Network::new(client, Arc::clone(&self.core));
 
-        loop {
-            // After a pause of this process, what has arrived meanwhile must come before any timeout.
-            while let Some(Some((channel, ended))) = self.channels.next().now_or_never() {
-                self.on_closed(channel, ended);
+        network.run(|| self.next_orders()).await.map_err(|fault| {
+            if let Fault::Refused(problem) = fault {
+                return ClientError::Refused(problem);
             }
+            network.into_unusable().unwrap_or_else(|| ClientError::Setup(fault.to_string().into()))
+        })
+    }
 
-            let (orders, transmits, wake_at) = core.take_orders();
-            transmits.into_iter().for_each(|transmit| self.transmit(transmit));
-            if let Some(exit) = orders.into_iter().find_map(|order| self.execute(order)) {
-                return exit;
-            }
-            if timer.deadline() != wake_at {
-                timer.as_mut().reset(wake_at);
-            }
+    /// Executes the orders that are not the network's. Breaks once the worker has exited.
+    fn next_orders(&self) -> ControlFlow<Result<(), Fault>, Orders> {
+        let (orders, transmits, wake_at) = self.core.take_orders();
+        let mut transfers = Vec::new();
 
-            tokio::select! {
-                biased;
-                Some((channel, ended)) = self.channels.next() => self.on_closed(channel, ended),
-                () = core.has_work.notified() => {}
-                Some(ended) = self.transfers.join_next() => {
-                    ended.ok().and_then(|ticket| self.transfer_handles.remove(&ticket));
+        for order in orders {
+            let event = match order {
+                Order::Start(start, signals) => {
+                    let port = Port::new(Arc::clone(&self.core), start.job, signals);
+                    (self.starter)(start, port);
+                    continue;
                 }
-                () = &mut timer => {}
+                Order::Other(event) => event,
+            };
+
+            match event {
+                Event::Fetch(..) | Event::Store(..) | Event::CancelTransfer(_) => {
+                    transfers.push(event)
+                }
+                Event::Log(line) => crate::log::write(line),
+                Event::Registered(agent) => drop(self.on_registered.send_replace(Some(agent))),
+                Event::Checked(job, verdict) => drop(self.on_verdict.send((job, verdict))),
+                Event::Exited(outcome) => return ControlFlow::Break(outcome),
+                Event::Start(_)
+                | Event::Stop(_)
+                | Event::Wake(..)
+                | Event::Probe(_)
+                | Event::Changed(_) => {
+                    unreachable!("the core's lock covers the news for functions")
+                }
             }
         }
-    }
-
-    fn transmit(&mut self, transmit: Transmit) {
-        match transmit {
-            Transmit::Open { channel, node } => self.open(channel, node, None),
-            Transmit::Post { channel, node, body } => self.open(channel, node, Some(body)),
-            Transmit::Write(channel, bytes) => {
-                // The core is about to learn that a channel which takes no bytes has ended.
-                self.writers.get(&channel).map(|writer| writer.send(bytes));
-            }
-            Transmit::Close(channel) => drop(self.writers.remove(&channel)),
-        }
-    }
-
-    fn open(&mut self, id: ChannelId, node: usize, post: Option<Bytes>) {
-        let (writer, writes) = mpsc::unbounded_channel();
-        let channel =
-            Channel { client: self.client.clone(), core: Arc::clone(&self.core), id, node };
-
-        self.writers.insert(id, writer);
-        self.channels.push(channel.run(post, writes).map(move |ended| (id, ended)).boxed());
-    }
-
-    fn on_closed(&mut self, channel: ChannelId, ended: Result<(), ClientError>) {
-        self.writers.remove(&channel);
-        let fault = ended.as_ref().err().map(channel::fault_of);
-        if matches!(fault, Some(Fault::Unusable(_))) {
-            self.unusable = ended.err();
-        }
-        self.core.with(|worker, now| worker.on_closed(now, channel, fault));
-    }
-
-    /// Returns the worker's outcome once it has exited.
-    fn execute(&mut self, order: Order) -> Option<Result<(), ClientError>> {
-        let event = match order {
-            Order::Start(start, signals) => {
-                let port = Port::new(Arc::clone(&self.core), start.job, signals);
-                (self.starter)(start, port);
-                return None;
-            }
-            Order::Other(event) => event,
-        };
-
-        let client = self.client.clone();
-        let core = Arc::clone(&self.core);
-        match event {
-            Event::Fetch(ticket, digest) => self.transfer(ticket, async move {
-                let fetched = client.download(digest, OUTAGE_TRIES).await;
-                let fetched = fetched.map_err(|error| channel::fault_of(&error));
-                core.with(|worker, now| worker.on_fetched(now, ticket, fetched));
-            }),
-            Event::Store(ticket, data, busy_max) => self.transfer(ticket, async move {
-                let stored = client.upload(data, None, None, busy_max).await;
-                let stored = stored
-                    .map(|blob| (blob.sha256, blob.size))
-                    .map_err(|error| channel::fault_of(&error));
-                core.with(|worker, now| worker.on_stored(now, ticket, stored));
-            }),
-            Event::CancelTransfer(ticket) => {
-                self.transfer_handles.remove(&ticket).iter().for_each(AbortHandle::abort)
-            }
-            Event::Log(line) => crate::log::write(line),
-            Event::Registered(agent) => drop(self.on_registered.send_replace(Some(agent))),
-            Event::Checked(job, verdict) => drop(self.on_verdict.send((job, verdict))),
-            Event::Exited(outcome) => return Some(outcome.map_err(|fault| self.error_of(fault))),
-            Event::Start(_)
-            | Event::Stop(_)
-            | Event::Wake(..)
-            | Event::Probe(_)
-            | Event::Changed(_) => {
-                unreachable!("the core's lock covers the news for functions")
-            }
-        }
-        None
-    }
-
-    fn transfer(&mut self, ticket: Ticket, transfer: impl Future<Output = ()> + Send + 'static) {
-        let handle = self.transfers.spawn(transfer.map(move |()| ticket));
-        self.transfer_handles.insert(ticket, handle);
-    }
-
-    fn error_of(&mut self, fault: Fault) -> ClientError {
-        if let Fault::Refused(problem) = fault {
-            return ClientError::Refused(problem);
-        }
-        self.unusable.take().unwrap_or_else(|| ClientError::Setup(fault.to_string().into()))
+        ControlFlow::Continue(Orders { transmits, transfers, wake_at })
     }
 }

@@ -171,7 +171,8 @@ impl HttpRequest {
 
     pub(super) fn url_at(&self, node: &Url) -> Url {
         let mut url = node.clone();
-        url.set_path(&self.path.iter().map(|name| encode_segment(name)).collect::<String>());
+        let path: String = self.path.iter().map(|name| encode_segment(name)).collect();
+        url.set_path(&(node.path().trim_end_matches('/').to_owned() + &path));
         if !self.query.is_empty() {
             url.query_pairs_mut().extend_pairs(&self.query);
         }
