@@ -19,6 +19,8 @@ pub struct Raised {
     /// The lines that follow the message. The last ones survive a cut.
     #[serde(default)]
     pub trace: Vec<String>,
+    /// The text for the worker's log, if that is to say more than the message and the trace.
+    pub details: Option<String>,
     /// The facts from which a replay can rebuild the error of a step's function.
     pub cause: Option<Map<String, Value>>,
 }
@@ -54,7 +56,7 @@ impl Raised {
         self,
         failure_of: impl FnOnce(OperationId) -> Option<Failure>,
     ) -> Failure {
-        let Self { kind, summary, message, trace, cause } = self;
+        let Self { kind, summary, message, trace, details, cause } = self;
         let failure = match kind {
             RaisedKind::Retryable => Failure::retryable(""),
             RaisedKind::Permanent => Failure::permanent(""),
@@ -67,10 +69,14 @@ impl Raised {
             RaisedKind::Operation(id) => failure_of(id).unwrap_or_else(|| Failure::retryable("")),
         };
 
-        let failure = failure.reworded(&summary, message.as_deref().unwrap_or(&summary), &trace);
-        match cause {
-            Some(cause) => failure.with_cause(Value::Object(cause).to_string().into()),
-            None => failure,
+        let mut failure =
+            failure.reworded(&summary, message.as_deref().unwrap_or(&summary), &trace);
+        if let Some(details) = details {
+            failure = failure.with_details(details);
         }
+        if let Some(cause) = cause {
+            failure = failure.with_cause(Value::Object(cause).to_string().into());
+        }
+        failure
     }
 }

@@ -27,6 +27,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time between the reports of a drain's progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// The running jobs that such a report names.
+const NAMES_MAX: usize = 5;
 
 /// The agent that a worker is to the cluster.
 #[derive(Clone, Debug)]
@@ -174,7 +176,7 @@ impl Agent {
                 Some(self.stop(cx, jobs))
             }
             Phase::Serving | Phase::FindingReplacement(_) if self.is_leaving() => {
-                Some(self.begin_drain(cx))
+                Some(self.begin_drain(cx, jobs))
             }
             Phase::Unregistered(at) => cx.is_due(at).then(|| self.register(cx)),
             Phase::Registering(ticket) => {
@@ -277,7 +279,7 @@ impl Agent {
         if is_replaced {
             let reason = "another worker has registered with this name; give each its own";
             cx.shared.log(Level::Report, name, "replaced, and stopping", reason);
-            return self.begin_drain(cx);
+            return self.begin_drain(cx, jobs);
         }
 
         cx.shared.log(Level::Warning, name, "registering again", "the registration has ended");
@@ -288,8 +290,12 @@ impl Agent {
         Phase::Unregistered(cx.now + pause)
     }
 
-    fn begin_drain(&self, cx: &mut Cx<'_>) -> Phase {
+    fn begin_drain(&self, cx: &mut Cx<'_>, jobs: &Jobs) -> Phase {
         cx.shared.drain.begin(cx.now, self.service.drain_timeout);
+        if self.gives_way {
+            cx.shared.drain.give_way();
+        }
+        cx.shared.dirty.extend(jobs.ids());
         Phase::Draining { since: cx.now, report_at: cx.now }
     }
 
@@ -321,7 +327,8 @@ impl Agent {
             return None;
         }
         let seconds_left = cx.shared.drain.time_left(cx.now).as_secs();
-        let left = format!("{} running, for at most {seconds_left} s more", jobs.running());
+        let some = jobs.running_names().take(NAMES_MAX).collect::<Vec<_>>().join(", ");
+        let left = format!("{} running, for at most {seconds_left} s more: {some}", jobs.running());
         cx.shared.log(Level::Report, "worker", "draining; another signal stops at once", left);
         Some(Phase::Draining { since, report_at: cx.now + PROGRESS_INTERVAL })
     }

@@ -28,7 +28,8 @@ type Wanted = (String, Vec<String>, String);
 
 #[derive(Default)]
 struct Lookup {
-    is_found: bool,
+    /// `None` until the first answer.
+    is_found: Option<bool>,
     /// Whether a run has needed the answer since the last request.
     is_needed: bool,
     ticket: Option<Ticket>,
@@ -39,6 +40,8 @@ struct Lookup {
 pub(crate) struct Drain {
     /// The start and the length of the drain.
     period: Option<(Time, Duration)>,
+    /// Whether the successor can register only once this worker has gone.
+    gives_way: bool,
     /// The longest step that this worker has run.
     longest_step: Duration,
     /// The time at which a write last found no space.
@@ -51,6 +54,10 @@ pub(crate) struct Drain {
 impl Drain {
     pub(crate) fn begin(&mut self, now: Time, length: Duration) {
         self.period.get_or_insert((now, length));
+    }
+
+    pub(crate) const fn give_way(&mut self) {
+        self.gives_way = true;
     }
 
     pub(crate) const fn has_begun(&self) -> bool {
@@ -72,8 +79,8 @@ impl Drain {
     /// Whether the end of the drain might cut off a step that starts now.
     pub(crate) fn is_ending(&self, now: Time) -> bool {
         let reserve = |(_start, length): (Time, Duration)| (length / 10).min(RESERVE_MAX);
-        self.period
-            .is_some_and(|period| self.time_left(now) <= 2 * self.longest_step + reserve(period))
+        let is_late = |period| self.time_left(now) <= 2 * self.longest_step + reserve(period);
+        self.gives_way || self.period.is_some_and(is_late)
     }
 
     pub(crate) fn is_half_over(&self, now: Time) -> bool {
@@ -98,12 +105,16 @@ impl Drain {
         self.held_at.is_none_or(|at| now.since(at) >= HANDOVER_TIME)
     }
 
-    /// Whether another agent could take the task now, as far as the last lookup knows.
-    pub(crate) fn has_successor(&mut self, LeaseGrant { spec, .. }: &LeaseGrant) -> bool {
+    /// Whether another agent could take the task now, as far as the last lookup knows. Returns `None`
+    /// at the start of the drain, while the first lookup may yet be answered.
+    pub(crate) fn has_successor(&mut self, now: Time, grant: &LeaseGrant) -> Option<bool> {
+        let spec = &grant.spec;
         let wanted = (spec.namespace.clone(), spec.capabilities.clone(), spec.queue.clone());
         let lookup = self.successors.entry(wanted).or_default();
         lookup.is_needed = true;
-        lookup.is_found
+
+        let is_early = self.period.is_some_and(|(start, _length)| now < start + LOOKUP_INTERVAL);
+        lookup.is_found.or((!is_early).then_some(false))
     }
 
     /// Keeps the answers fresh that runs have asked for. A failed lookup finds no successor.
@@ -118,7 +129,7 @@ impl Drain {
                 lookup.ticket.map(|ticket| requests.take_answer(ticket))
             {
                 lookup.ticket = None;
-                lookup.is_found = answer == Ok(WorkAnswer::Found(true));
+                lookup.is_found = Some(answer == Ok(WorkAnswer::Found(true)));
                 lookup.expires_at = now + LOOKUP_INTERVAL;
             }
 

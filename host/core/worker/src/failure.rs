@@ -27,13 +27,20 @@ pub struct Failure {
     pub(crate) delay: Option<Duration>,
     /// Whether the cluster has no space for a write. The worker chooses the delay.
     pub(crate) needs_space: bool,
+    /// Whether a node has refused a request because its lease has ended.
+    pub(crate) has_lost_lease: bool,
     pub(crate) permanence: Permanence,
     is_crash: bool,
     workflow: Option<Box<WorkflowFailure>>,
     interruption: Option<Box<Interruption>>,
     /// The language's description of a step's error, as a JSON object.
     cause: Option<Box<Bytes>>,
+    /// The text for the worker's log, if that says more than the reason.
+    details: Option<Box<Details>>,
 }
+
+#[derive(Clone, Debug)]
+struct Details(String);
 
 /// Decides whether a failure that is not retried ends its run, or pauses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,11 +105,13 @@ impl Failure {
             retry: true,
             delay: None,
             needs_space: false,
+            has_lost_lease: false,
             permanence: Permanence::Repairable,
             is_crash: false,
             workflow: None,
             interruption: None,
             cause: None,
+            details: None,
         }
     }
 
@@ -189,10 +198,9 @@ impl Failure {
 
     /// Turns the error of a step's function into that of the step.
     pub(crate) fn of_step(self, name: String) -> Self {
-        let named = |text| clipped(format!("the step `{name}` failed: {text}"), REASON_BYTES_MAX);
-        let (reason, summary) = (named(&self.reason), named(&self.summary));
-        let workflow = Some(Box::new(WorkflowFailure::Step { name, message: self.summary }));
-        Self { reason, summary, workflow, ..self }
+        let message = self.summary.clone();
+        let named = self.in_context(&format!("the step `{name}` failed"));
+        Self { workflow: Some(Box::new(WorkflowFailure::Step { name, message })), ..named }
     }
 
     /// Makes the error permanent, and adds advice to its first line.
@@ -231,8 +239,32 @@ impl Failure {
 
     /// Replaces the texts with those of [`Self::traced`].
     pub fn reworded(self, summary: &str, message: &str, trace: &[String]) -> Self {
-        let Self { reason, summary, .. } = Self::traced(summary, message, trace);
-        Self { reason, summary, ..self }
+        // A caller may parse the message of a permanent error, so its lines stay.
+        let summary = clipped(summary.to_owned(), REASON_BYTES_MAX);
+        Self { reason: with_trace(message, trace), summary, details: None, ..self }
+    }
+
+    /// Sets a text that the worker logs in place of the reason.
+    pub fn with_details(self, details: String) -> Self {
+        Self { details: Some(Box::new(Details(clipped(details, REASON_BYTES_MAX)))), ..self }
+    }
+
+    pub(crate) fn log_text(&self) -> &str {
+        self.details.as_ref().map_or(&self.reason, |details| &details.0)
+    }
+
+    /// The log's text for the end of an attempt. That of a step's failure has had its trace already.
+    pub(crate) fn ending_text(&self) -> &str {
+        if matches!(self.workflow_failure(), Some(WorkflowFailure::Step { .. })) {
+            return self.reason.lines().next().unwrap_or_default();
+        }
+        self.log_text()
+    }
+
+    /// Puts the action that has failed before the texts.
+    pub(crate) fn in_context(self, action: &str) -> Self {
+        let named = |text| clipped(format!("{action}: {text}"), REASON_BYTES_MAX);
+        Self { reason: named(&self.reason), summary: named(&self.summary), ..self }
     }
 
     /// Whether another attempt may succeed.

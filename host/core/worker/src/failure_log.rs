@@ -25,7 +25,10 @@ impl FailureLog {
             self.pruned_at = Some(now);
         }
 
-        let failure = (task, Digest::of(text.as_bytes()));
+        // A message may have a request's id or a time, which differs in every try.
+        let words = text.lines().next().unwrap_or_default().split_whitespace();
+        let lasting = words.filter(|word| !word.contains(|it: char| it.is_ascii_digit()));
+        let failure = (task, Digest::of(lasting.collect::<String>().as_bytes()));
         if self.times.get(&failure).is_some_and(is_recent) {
             return false;
         }
@@ -45,7 +48,9 @@ mod tests {
         let mut log = FailureLog::default();
         let at = |seconds: u64| Time::from_millis(1000 * seconds);
 
-        let reports = (0..600).filter(|seconds| log.is_due(at(*seconds), TaskId(1), "down"));
+        let text = |seconds: u64| format!("down (request r{seconds})");
+        let reports =
+            (0..600).filter(|seconds| log.is_due(at(*seconds), TaskId(1), &text(*seconds)));
         assert_eq!(reports.collect::<Vec<_>>(), [0, 120, 240, 360, 480]);
         assert!(log.is_due(at(599), TaskId(1), "declined"));
         assert!(log.is_due(at(599), TaskId(2), "down"));

@@ -346,7 +346,7 @@ impl Job {
         shared.dirty.extend(next);
     }
 
-    fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         match &self.source {
             Source::Task(grant) => grant.lease.task.to_string(),
             Source::Call(call, _head) => call.id.to_string(),

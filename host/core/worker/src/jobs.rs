@@ -74,6 +74,10 @@ impl Jobs {
         self.running
     }
 
+    pub(crate) fn running_names(&self) -> impl Iterator<Item = String> {
+        self.table.values().filter(|job| job.work.is_some()).map(Job::name)
+    }
+
     pub(crate) fn tokens(&self) -> impl Iterator<Item = Token> {
         self.leases.keys().map(|(_task, token)| *token)
     }

@@ -231,7 +231,11 @@ impl Run {
 
         handover.is_ending = cx.shared.drain.is_ending(cx.now);
         handover.is_half_over = cx.shared.drain.is_half_over(cx.now);
-        handover.has_successor = is_workflow && cx.shared.drain.has_successor(grant);
+        if is_workflow {
+            let successor = cx.shared.drain.has_successor(cx.now, grant);
+            handover.has_successor = successor == Some(true);
+            handover.is_undecided = successor.is_none() && !handover.is_ending;
+        }
     }
 
     /// Whether another attempt would replay this one, instead of repeating its side effects.
@@ -270,6 +274,7 @@ impl Run {
         stored: u64,
         latest_version: Option<&str>,
     ) -> Option<String> {
-        self.scheduler.events.buffer.recorded.mismatch(stored, latest_version)
+        let entries = self.scheduler.journal.entries();
+        self.scheduler.events.buffer.recorded.mismatch(stored, latest_version, entries)
     }
 }

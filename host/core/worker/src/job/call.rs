@@ -178,7 +178,7 @@ fn defer(cx: &mut Cx<'_>, call: &WorkerCall, delay: Duration, reason: &str) -> T
 }
 
 fn fail(cx: &mut Cx<'_>, call: &WorkerCall, failure: &Failure) -> Stage {
-    cx.shared.log(Level::Report, call.id, "call failed", &failure.reason);
+    cx.shared.log(Level::Report, call.id, "call failed", failure.log_text());
     reply(cx, call, Err(AttemptFailure { error: failure.summary.clone(), retry: failure.retry }))
 }
 

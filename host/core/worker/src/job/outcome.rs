@@ -64,7 +64,7 @@ impl Outcome {
         failure: Failure,
     ) -> Self {
         if failure.pauses() && run.pauses_on_failure() {
-            cx.report_failure(lease.task, "pausing a run", &failure.reason);
+            cx.report_failure(lease.task, "pausing a run", failure.ending_text());
             let mut pause = PauseTask::new(lease.token, failure.reason);
             pause.until_retry = failure.permanence == Permanence::AfterEffect;
             return Self::Final(cx.send(WorkRequest::Pause(lease.task, pause), Retry::ALWAYS));
@@ -80,7 +80,7 @@ impl Outcome {
 
     fn fail(cx: &mut Cx<'_>, lease: &LeaseView, failure: &Failure) -> Self {
         if !failure.is_cancelled() {
-            cx.report_failure(lease.task, "task failed", &failure.reason);
+            cx.report_failure(lease.task, "task failed", failure.ending_text());
         }
         let failure = AttemptFailure { error: failure.reason.clone(), retry: failure.retry };
         Self::Final(finish(cx, lease, Err(failure), None, false))

@@ -171,6 +171,9 @@ impl Task {
         let end = self.run.poll(cx, &mut self.feed);
         match &end {
             Poll::Pending => self.feed.poll(cx),
+            Poll::Ready(End::Failed(error)) if error.has_lost_lease => {
+                self.stop_cause = Some(StopCause::Cancelled);
+            }
             Poll::Ready(End::Failed(error)) => {
                 self.stop_cause = Some(StopCause::Failed(error.to_string()));
             }

@@ -66,6 +66,9 @@ impl Fault {
         }
 
         let may_pass = matches!(self, Self::Refused(problem) if problem.status >= 500);
-        if may_pass { Failure::retryable(reason) } else { Failure::needs_repair(reason) }
+        let mut failure =
+            if may_pass { Failure::retryable(reason) } else { Failure::needs_repair(reason) };
+        failure.has_lost_lease = self.has_ended();
+        failure
     }
 }

@@ -139,6 +139,11 @@ impl History {
         !self.unasked.is_empty()
     }
 
+    /// Whether an earlier attempt has tried this step, for which this one has not asked yet.
+    pub(super) fn was_tried(&self, step: &str) -> bool {
+        self.unasked.get(step).is_some_and(|unasked| unasked.trace == Trace::Tried)
+    }
+
     pub(super) fn tries(&self, step: &str) -> u32 {
         self.tries.get(step).copied().unwrap_or(0)
     }
@@ -184,7 +189,7 @@ impl History {
         Some(Failure::needs_repair(format!(
             "the replay diverged: it would begin `{new}`, but never asked for `{marked}`, which an \
              earlier attempt began after a timer or other event outside the journal; replace \
-             native timers with `StepOptions::timeout`, or with `job.sleep` in `select!`; to go on \
+             native timers with a step's `timeout`, or with `job.sleep` in a race; to go on \
              without it, use {}",
             retry_command(task, marked)
         )))

@@ -100,7 +100,8 @@ impl Run {
         if let Err(error) = &outcome
             && error.delay.is_none()
         {
-            self.unlogged.push((self.scheduler.name_of(step).to_owned(), error.reason.clone()));
+            self.unlogged
+                .push((self.scheduler.name_of(step).to_owned(), error.log_text().to_owned()));
         }
 
         self.scheduler.end_try(step, outcome);
@@ -227,6 +228,9 @@ impl Run {
     pub fn fail(&mut self, failure: Failure) {
         // The first step of a run that pauses may be in an earlier attempt.
         self.scheduler.on_returned();
+        if failure.retry {
+            self.scheduler.events.on_failed();
+        }
         self.scheduler.stop(Err(failure));
     }
 

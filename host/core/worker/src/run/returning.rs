@@ -1,6 +1,7 @@
 //! Commits what a function leaves behind when it returns, and finds the outcome of its attempt.
 
 use bytes::Bytes;
+use quorate_types::TaskId;
 
 use super::{End, Need, Run, Turn, WaitId};
 use crate::failure::{Failure, Permanence};
@@ -76,7 +77,7 @@ impl Run {
                 Some(Stage::AwaitingChildren(self.scheduler.add_wait(&children, Need::All, None)))
             }
             Stage::AwaitingChildren(wait) => {
-                if let Some(failure) = first_failure(self.scheduler.poll_wait(wait)?) {
+                if let Some(failure) = first_failure(self.task, self.scheduler.poll_wait(wait)?) {
                     *outcome = Err(failure);
                 }
                 Some(self.begin_loading(outcome.as_ref().err()))
@@ -140,13 +141,17 @@ impl Run {
     }
 }
 
-fn first_failure(turn: Result<Turn, Failure>) -> Option<Failure> {
+fn first_failure(task: TaskId, turn: Result<Turn, Failure>) -> Option<Failure> {
     match turn {
         Err(cancelled) => Some(cancelled),
         Ok(Turn::End(deliveries)) => {
             // The function has not passed a child's permanent failure on, so that ends no run.
             let failure = deliveries.into_iter().find_map(Result::err)?;
-            Some(failure.with_permanence(Permanence::Repairable))
+            let advice = format!(
+                "the handler has returned without awaiting that child; run it again with \
+                 `quorate task retry {task}`, or await it and catch its failure"
+            );
+            Some(failure.with_advice(&advice).with_permanence(Permanence::Repairable))
         }
         Ok(Turn::Start(_) | Turn::Abort) => unreachable!("a wait for children has no step"),
     }

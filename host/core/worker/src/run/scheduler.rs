@@ -205,7 +205,11 @@ impl Scheduler {
     }
 
     pub(super) fn blocked(&self) -> Blocked<'_> {
-        Blocked { waits: &self.waits, operations: &self.operations }
+        Blocked {
+            waits: &self.waits,
+            operations: &self.operations,
+            backed_off: &self.shared.backed_off,
+        }
     }
 
     /// Applies entries that have changed.
@@ -358,7 +362,8 @@ impl Scheduler {
 
         // A step's side effect may depend on the children and decisions before it.
         let has_events = self.poll_events_before_steps();
-        if has_events && !self.journal.holds_up_steps() && self.refused.is_none() {
+        let is_held = self.refused.is_some() || self.handover.is_undecided;
+        if has_events && !self.journal.holds_up_steps() && !is_held {
             for id in std::mem::take(&mut self.new) {
                 if self.operations[id].is_shared {
                     self.start_step(id);

@@ -7,7 +7,7 @@ use quorate_types::Time;
 use quorate_types::workflow::{self, WAIT_NAMES_MAX};
 use serde_json::json;
 
-use super::operation::Operation;
+use super::operation::{Operation, OperationId, Phase};
 use super::waits::{Need, Wait, Waits};
 
 /// The encoded names of a suspension, bytes. With a small write, a request stays below 1 MiB.
@@ -35,6 +35,8 @@ pub(super) fn stay_deadline(now: Time, run_timeout: Option<Duration>) -> Time {
 pub(super) struct Blocked<'a> {
     pub(super) waits: &'a Waits,
     pub(super) operations: &'a [Operation],
+    /// The steps that may wait for their next try without any branch.
+    pub(super) backed_off: &'a BTreeSet<OperationId>,
 }
 
 impl Blocked<'_> {
@@ -72,7 +74,15 @@ impl Blocked<'_> {
             if !names.is_empty() {
                 parts.push((wait.need, names));
             }
+
+            // A step's next try cannot wait for the rest of a join.
+            let backing_off =
+                self.pending(wait).filter(|it| matches!(it.phase, Phase::BackingOff(_)));
+            let timers = backing_off.filter_map(Operation::awaited_name);
+            parts.extend(timers.map(|timer| (Need::One, vec![timer])));
         }
+        parts.extend(self.retry_timers().map(|timer| (Need::One, vec![timer])));
+
         let missing = |(need, names): &(Need, Vec<_>)| match need {
             Need::All => names.len(),
             Need::One => 1,
@@ -106,6 +116,12 @@ impl Blocked<'_> {
         pending.any(|operation| operation.awaited_name().is_some())
     }
 
+    /// The sleeps before the next tries of the steps that go on without a wait.
+    pub(super) fn retry_timers(&self) -> impl Iterator<Item = &str> {
+        let steps = self.backed_off.iter().map(|id| &self.operations[*id]);
+        steps.filter(|step| step.is_eager).filter_map(Operation::awaited_name)
+    }
+
     /// The time at which the next sleep or timeout is due, unless that is long past.
     pub(super) fn next_due(&self, now: Time) -> Option<Time> {
         let pending = self.waits.iter().flat_map(|(_id, wait)| self.pending(wait));
@@ -120,7 +136,7 @@ impl Blocked<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::operation::{Phase, Request};
+    use super::super::operation::Request;
     use super::super::step_options::StepOptions;
     use super::*;
 
@@ -128,6 +144,7 @@ mod tests {
     struct Function {
         waits: Waits,
         operations: Vec<Operation>,
+        backed_off: BTreeSet<OperationId>,
     }
 
     impl Function {
@@ -143,7 +160,11 @@ mod tests {
         }
 
         fn blocked(&self) -> Blocked<'_> {
-            Blocked { waits: &self.waits, operations: &self.operations }
+            Blocked {
+                waits: &self.waits,
+                operations: &self.operations,
+                backed_off: &self.backed_off,
+            }
         }
 
         fn union(&self) -> (String, u32) {

@@ -216,7 +216,11 @@ impl Run {
     fn after_failed_write(&self, error: Failure) -> Failure {
         let loses_outcome = self.scheduler.journal.has_uncommitted_outcome();
         if loses_outcome && error.delay.is_none() && !error.needs_space {
-            return error.after_effect();
+            let action = self.scheduler.recording_step().map_or_else(
+                || "cannot record the failure of a step".to_owned(),
+                |step| format!("cannot record the result of the step `{step}`"),
+            );
+            return error.in_context(&action).after_effect();
         }
         error
     }
@@ -321,5 +325,6 @@ impl Run {
 /// The time from the last answer to the next read, for a task that cannot suspend.
 fn poll_pause(branches: &Blocked<'_>, answered: Time) -> Option<Duration> {
     let pause = || branches.next_due(answered).map_or(POLL_INTERVAL, |due| due.since(answered));
-    branches.awaits_entries().then(|| pause().clamp(POLL_INTERVAL_MIN, POLL_INTERVAL))
+    let is_waiting = branches.awaits_entries() || branches.retry_timers().next().is_some();
+    is_waiting.then(|| pause().clamp(POLL_INTERVAL_MIN, POLL_INTERVAL))
 }

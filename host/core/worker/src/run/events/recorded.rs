@@ -217,7 +217,12 @@ impl Recorded {
 
     /// Describes how a checked replay differs from the `stored` events in number. `latest` is the
     /// version of the run's latest attempt.
-    pub(in crate::run) fn mismatch(&self, stored: u64, latest: Option<&str>) -> Option<String> {
+    pub(in crate::run) fn mismatch(
+        &self,
+        stored: u64,
+        latest: Option<&str>,
+        entries: &Entries,
+    ) -> Option<String> {
         let Rule::All(emitted) = &self.rule else { return None };
         let describe = |emitted: u64, stored: u64, at: &str| {
             format!(
@@ -245,11 +250,13 @@ impl Recorded {
 
         ranges.into_iter().find_map(|(place, (least, most))| {
             let count = emitted.get(&place).copied().unwrap_or(0);
-            let at = match place {
-                0 => " at its start".to_owned(),
-                seq => format!(" after the entry with the seq {seq}"),
-            };
-            (!(least..=most).contains(&count)).then(|| describe(count, most, &at))
+            if (least..=most).contains(&count) {
+                return None;
+            }
+
+            let entry = entries.values().find(|entry| entry.seq == place);
+            let at = entry.map_or(" at its start".to_owned(), |it| format!(" after `{}`", it.name));
+            Some(describe(count, most, &at))
         })
     }
 }

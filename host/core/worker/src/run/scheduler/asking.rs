@@ -280,6 +280,9 @@ impl Scheduler {
                 return self.settle(id, Outcome::refused(error));
             }
         };
+        if entry.is_none() {
+            self.on_missing(id);
+        }
         self.history.on_asked(&name);
 
         let operation = &mut self.operations[id];

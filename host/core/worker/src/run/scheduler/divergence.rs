@@ -43,6 +43,11 @@ impl Scheduler {
         if self.is_checked || !self.history.has_skipped() || self.is_retry(&new) {
             return true;
         }
+        // The recorded entries may belong to items for which a pool has no thread yet.
+        if self.shared.may_threads_lag {
+            return true;
+        }
+
         let doubt = match self.mode {
             Mode::Strict if self.has_threads => DOUBT_THREADS,
             Mode::Strict => DOUBT_STRICT,
@@ -55,7 +60,8 @@ impl Scheduler {
     /// A function that is behind its journal may not have reached the code that compensates.
     pub(super) fn may_interrupt(&mut self) -> bool {
         let interruption = self.cancellation.recorded_seq.unwrap_or(u64::MAX);
-        if self.mode != Mode::Strict || !self.history.has_skipped_before(interruption) {
+        let is_checked = self.mode == Mode::Strict && !self.shared.may_threads_lag;
+        if !is_checked || !self.history.has_skipped_before(interruption) {
             return true;
         }
 
@@ -118,8 +124,8 @@ impl Scheduler {
         if new.is_some_and(|new| !self.passes_marks(new)) {
             return false;
         }
-        // A task that the function has spawned may yet ask for the rest.
-        let is_open = self.has_threads && new.is_none();
+        // A task that a Rust function has spawned may yet ask for the rest. A pool's threads are joined.
+        let is_open = self.has_threads && new.is_none() && !self.raises_failures;
         if std::mem::replace(&mut self.is_checked, true) || is_open {
             return true;
         }

@@ -153,7 +153,7 @@ impl Scheduler {
 
         let command = retry_command(self.task, name);
         error.with_advice(&format!(
-            "the function went on after this failure, so it is recorded and the step is not \
+            "the handler went on after this failure, so it is recorded and the step is not \
              repeated; to run it again, use {command}"
         ))
     }

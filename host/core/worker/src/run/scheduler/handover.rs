@@ -10,6 +10,8 @@ use crate::failure::Failure;
 pub(in crate::run) struct Handover {
     /// Whether another agent could take the task.
     pub(in crate::run) has_successor: bool,
+    /// Whether the drain has only just begun, and does not know that yet. No step begins meanwhile.
+    pub(in crate::run) is_undecided: bool,
     /// Whether the end of the drain might cut off a step that starts now.
     pub(in crate::run) is_ending: bool,
     pub(in crate::run) is_half_over: bool,

@@ -30,17 +30,24 @@ impl Scheduler {
         let is_over = self.ending.is_some() || (operation.is_shared && self.shared.has_returned);
         let Some(length) = length.filter(|_length| error.retry && !is_over) else { return false };
 
-        // A step that backs off is interrupted by a graceful cancel, and gets no further try.
-        let leaves_slot =
-            length > IN_SLOT_MAX || self.cancellation.is_pending() || self.wants_handover();
-        let pause = if leaves_slot {
-            let timer = self.add_retry_timer(id, length);
-            Pause::Recording { timer, additions: self.journal.added(), length }
+        if length > IN_SLOT_MAX || self.must_leave_slot() {
+            self.pause_in_journal(id, length);
         } else {
-            Pause::InSlot(self.now + length)
-        };
-        self.running.entry(id).and_modify(|step| step.pause = Some(pause));
+            let pause = Pause::InSlot(self.now + length);
+            self.running.entry(id).and_modify(|step| step.pause = Some(pause));
+        }
         true
+    }
+
+    /// A step that backs off is interrupted by a graceful cancel, and gets no further try.
+    pub(super) fn must_leave_slot(&self) -> bool {
+        self.cancellation.is_pending() || self.wants_handover()
+    }
+
+    pub(super) fn pause_in_journal(&mut self, id: OperationId, length: Duration) {
+        let timer = self.add_retry_timer(id, length);
+        let pause = Pause::Recording { timer, additions: self.journal.added(), length };
+        self.running.entry(id).and_modify(|step| step.pause = Some(pause));
     }
 
     /// Ends the pauses that are over. Returns the time at which the next one is.
@@ -65,11 +72,15 @@ impl Scheduler {
                         continue;
                     }
                     // The cluster drops a note for which the journal has no space.
+                    step.is_pause_refused = true;
                     self.now + length
                 }
             };
 
-            if resume_at > self.now && !(is_shared && is_over) {
+            if is_shared && !is_over && self.handover.is_undecided {
+                // A draining worker polls its runs often enough.
+                step.pause = Some(Pause::InSlot(resume_at));
+            } else if resume_at > self.now && !(is_shared && is_over) {
                 step.pause = Some(Pause::InSlot(resume_at));
                 next = Some(next.map_or(resume_at, |next| next.min(resume_at)));
             } else if is_shared {
@@ -104,6 +115,9 @@ impl Scheduler {
         self.operations[id].has_backed_off = true;
         if self.journal.entries().get(&timer).is_some_and(|entry| entry.settled.is_none()) {
             self.operations[id].phase = Phase::BackingOff(timer);
+            if self.operations[id].is_eager {
+                self.shared.backed_off.insert(id);
+            }
         } else {
             self.renew(id);
         }

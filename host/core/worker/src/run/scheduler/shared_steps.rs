@@ -4,9 +4,11 @@
 //! task of its own: any number of waits may name it, and it outlasts them. The layer starts and stops
 //! such a function at an [`Order`].
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_types::Time;
+use quorate_types::workflow::note;
 
 use super::Scheduler;
 use crate::run::events::TryId;
@@ -40,6 +42,10 @@ pub(in crate::run) struct SharedSteps {
     /// Whether the function is reacting to a failure or to its interruption.
     pub(super) follows_failure: bool,
     pub(super) has_returned: bool,
+    /// The steps that have backed off while they went on without a wait.
+    pub(in crate::run) backed_off: BTreeSet<OperationId>,
+    /// Whether a thread may be repeating a failed step, after which its pool went on to later items.
+    pub(super) may_threads_lag: bool,
 }
 
 impl SharedSteps {
@@ -60,6 +66,16 @@ impl Scheduler {
         self.running.iter().any(|(id, step)| self.operations[*id].is_shared && !step.is_given_up)
     }
 
+    /// The function has asked for an entry that the journal lacks.
+    pub(super) fn on_missing(&mut self, id: OperationId) {
+        let operation = &self.operations[id];
+        if self.has_threads && operation.is_shared {
+            // Release 0.1.0 left no note of a failed step.
+            let is_upgraded = self.journal.entries().contains_key(note::UPGRADED);
+            self.shared.may_threads_lag |= is_upgraded || self.history.was_tried(&operation.name);
+        }
+    }
+
     pub(super) fn order_try(&mut self, id: OperationId) {
         if let Some(try_id) = self.begin_try(id) {
             self.shared.order(Order::Try(id, try_id));
@@ -74,6 +90,11 @@ impl Scheduler {
     /// Ends the pause before a further try.
     pub(super) fn resume_shared(&mut self, id: OperationId) {
         if self.may_retry_shared(id) {
+            // A cancel or a drain may have become known during the pause.
+            let can_leave = self.running.get(&id).is_some_and(|step| !step.is_pause_refused);
+            if can_leave && self.must_leave_slot() {
+                return self.pause_in_journal(id, Duration::ZERO);
+            }
             return self.order_try(id);
         }
 

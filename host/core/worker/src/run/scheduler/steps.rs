@@ -36,6 +36,8 @@ pub(super) struct Running {
     events: Option<TryEvents>,
     /// The pause before the next try.
     pub(super) pause: Option<Pause>,
+    /// Whether the journal has had no space for a pause.
+    pub(super) is_pause_refused: bool,
     /// The end of the time of a shared step that no branch waits for.
     pub(super) give_up_at: Option<Time>,
     /// Whether the step holds up nothing any more. Its outcome is still recorded.
@@ -60,6 +62,7 @@ impl Scheduler {
             is_dropped: false,
             events: None,
             pause: None,
+            is_pause_refused: false,
             give_up_at: None,
             is_given_up: false,
         };
@@ -125,6 +128,12 @@ impl Scheduler {
         let mut step = self.running.remove(&id)?;
         self.events.withdraw(step.events.take());
         Some(step)
+    }
+
+    /// The first step whose result is on its way into the journal.
+    pub(in crate::run) fn recording_step(&self) -> Option<&str> {
+        let (id, _step) = self.running.iter().find(|(_id, step)| step.is_recording)?;
+        Some(self.name_of(*id))
     }
 
     /// Whether a cancel that the attempt has yet to read would abort a step.
@@ -252,6 +261,9 @@ impl Scheduler {
 
     /// Ends the attempt from within a step, so that the function cannot take `error` for a failure.
     fn stop_at_step(&mut self, id: OperationId, error: Failure) {
+        if error.retry {
+            self.events.on_failed();
+        }
         self.remove_running(id);
         self.stop(Err(error.of_step(self.operations[id].name.clone())));
         self.note_try(id);

@@ -245,6 +245,12 @@ fn cause_of(described: Option<&[u8]>, after: u64, kind: FailureKind) -> String {
         for (name, value) in members.into_iter().filter(|(name, _value)| !is_reserved(name)) {
             cause[name] = value;
         }
+        // Without this member, a replay would take the type for the application's own verdict.
+        if kind != FailureKind::Permanent
+            && cause.get("type").is_some_and(|name| name == "PermanentError")
+        {
+            cause["ends_run"] = false.into();
+        }
     }
     cause.to_string()
 }

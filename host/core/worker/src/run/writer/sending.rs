@@ -30,17 +30,20 @@ const WITHOUT_WAITING: Duration = Duration::from_secs(10);
 const STORE_BUSY_MAX: Duration = Duration::from_secs(10);
 /// The pause before a step's result is sent again, if the cluster has no space for it.
 const NO_SPACE_PAUSE: Duration = Duration::from_millis(500);
+/// The further tries of a step's result after an internal error of a node. Giving up pauses the run.
+const FAULT_RETRIES: u32 = 3;
 
 pub(super) struct Sending {
     draft: Draft,
     ticket: Option<Ticket>,
     /// The start of the current try, which may lie ahead.
     try_at: Time,
+    faults: u32,
 }
 
 impl Sending {
     pub(super) const fn new(now: Time, draft: Draft) -> Self {
-        Self { draft, ticket: None, try_at: now }
+        Self { draft, ticket: None, try_at: now, faults: 0 }
     }
 
     pub(super) const fn taken(&self) -> usize {
@@ -141,10 +144,20 @@ impl Sending {
             }
         }
 
+        let is_fault = error.retry && !error.needs_space;
+        if is_fault
+            && run.scheduler.journal.has_uncommitted_outcome()
+            && self.faults < FAULT_RETRIES
+        {
+            self.faults += 1;
+            self.try_at = cx.now + NO_SPACE_PAUSE;
+            return Ok(());
+        }
+
         // The results of steps must not be lost with a save that the state has no space for.
         if self.draft.remove_saves() {
             run.turn.iter_mut().for_each(|turn| turn.saved = Saved::default());
-            run.scheduler.stop(Err(error));
+            run.scheduler.stop(Err(error.in_context("cannot save the state")));
             return Ok(());
         }
         if !error.needs_space {
