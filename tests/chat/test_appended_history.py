@@ -11,7 +11,7 @@ from scripts import Script, add_pay, call
 from turns import Turns
 
 from quorate import Job
-from quorate._effects import Append, Effects
+from quorate._workflow.run import Run
 from quorate.pydantic_ai import run_agent
 
 Writes = list[tuple[str, int]]
@@ -24,17 +24,15 @@ SECOND = ["user-prompt: two", "text: 2"]
 def writes(monkeypatch: pytest.MonkeyPatch) -> Writes:
     """The kind of each save and completion of the history, and its number of messages."""
     writes: Writes = []
-    encode = Effects.encode_changes
+    change_state = Run.change_state
 
-    def record(effects: Effects, put_blob: Any) -> Any:
-        match effects.state.get("history"):
-            case Append(items):
-                writes.append(("append", len(json.loads(items))))
-            case bytes(value):
-                writes.append(("set", len(json.loads(value))))
-        return encode(effects, put_blob)
+    def record(run: Run, changes: list[tuple[str, str, Any]]) -> None:
+        for command, key, data in changes:
+            if key == "history" and data is not None:
+                writes.append(("set" if command == "set" else "append", len(json.loads(data))))
+        change_state(run, changes)
 
-    monkeypatch.setattr(Effects, "encode_changes", record)
+    monkeypatch.setattr(Run, "change_state", record)
     return writes
 
 

@@ -1,7 +1,6 @@
 """The base of the tests whose runs pause, and whose workers are replaced by other versions."""
 
 import threading
-from unittest import mock
 
 import test_workflows
 from test_sessions import transcript
@@ -16,12 +15,10 @@ class Case(test_workflows.Case):
     def setUp(self):
         super().setUp()
         self.deployed = None
-        # No handler here is busy outside a step, so a divergence needs no second of doubt.
-        self.enterContext(mock.patch("quorate._workflow.scheduler._DOUBT_STRICT", 0.05))
 
     def build(self, *, sessions=None, tasks=None, version=None, on_failure=None, **settings):
         options = {"on_failure": on_failure} if on_failure else {}
-        worker = cluster.worker(namespace=self.namespace, version=version, concurrency=4, **options)
+        worker = self.new_worker(version=version, concurrency=4, **options)
         self.addCleanup(worker.stop)
         for capability, handler in (sessions or {}).items():
             worker.session(capability, **settings)(handler)

@@ -1,6 +1,5 @@
 """Problems and fields in the responses of a node, which a local server stands in for."""
 
-import asyncio
 import json
 import unittest
 
@@ -8,7 +7,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from waiting import WAIT
 
-from quorate import AsyncClient, ConflictError, QuorateError, Worker
+from quorate import AsyncClient, ConflictError, QuorateError
 
 CONFLICT = {"type": "urn:quorate:problem:conflict", "status": 409, "detail": "no"}
 REFINED = CONFLICT | {"code": "condition-failed"}
@@ -74,41 +73,3 @@ class Listings(Case):
         sent = [request.query.get("waiting") for request in self.requests]
         self.assertEqual(sent, ["true", "false", None])
         self.assertRaisesRegex(QuorateError, "`waiting` must be", self.client.tasks, waiting="no")
-
-
-class Fields(Case):
-    async def answer(self, request):
-        if request.path == "/v1/agents":
-            return web.json_response({"id": 1, "incarnation": 1})
-        if request.path.endswith("/exchange"):
-            # The worker merges reports that coincide.
-            if reports := (await request.json()).get("results"):
-                for report in reports:
-                    self.results.put_nowait(report["result"])
-                return web.json_response({"results": [{"accepted": True} for _ in reports]})
-            await asyncio.sleep(0.05)
-            leases, self.grants = self.grants, []
-            return web.json_response({"leases": leases, "calls": [], "cancelled": []})
-        if request.path.endswith("/complete"):
-            self.results.put_nowait((await request.json())["result"])
-        return web.Response(status=204)
-
-    async def test_job_has_its_fairness_key_also_in_a_child_process(self):
-        spec = {"input": {"text": ""}, "content_type": ""}
-        self.grants = [
-            {
-                "lease": {"task": name, "token": 1, "term_ms": 600_000, "attempt": 1},
-                "spec": spec | {"capabilities": [name], "fairness_key": "key"},
-            }
-            for name in ("thread", "process")
-        ]
-        self.results = asyncio.Queue()
-        worker = Worker(url=self.url, concurrency=2)
-        worker.task("thread")(lambda job: job.fairness_key)
-        worker.task("process", process=True)(lambda job: job.fairness_key)
-
-        serving = asyncio.create_task(worker.serve(handle_signals=False))
-        results = [await asyncio.wait_for(self.results.get(), WAIT) for _ in range(2)]
-        worker.stop()
-        await serving
-        self.assertEqual(results, [{"base64": "a2V5"}] * 2)

@@ -6,13 +6,12 @@ import unittest
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
-from unittest import mock
 
+from relay import problem
 from test_workflows import Case, cluster
 from waiting import WAIT, until
 
-from quorate import Job, UnavailableError
-from quorate._transport import Transport
+from quorate import Job
 
 LARGE = "x" * 70_000
 
@@ -26,15 +25,15 @@ class Outages(Case):
         super().setUp()
         self.is_down = False
         self.refused = threading.Event()
-        send = Transport._open
+        self.use_relay()
 
-        def refusing(transport: Transport, node: int, method: str, path: str, *rest: Any) -> Any:
-            if self.is_down and method == "GET" and path.startswith("/v1/blobs/"):
+        def refuse(request: bytes) -> Any:
+            if self.is_down and request.startswith(b"GET /v1/blobs/"):
                 self.refused.set()
-                raise UnavailableError("its holder is down", "unavailable", 503)
-            return send(transport, node, method, path, *rest)
+                return problem("unavailable", 503, "its holder is down")
+            return None
 
-        self.enterContext(mock.patch.object(Transport, "_open", refusing))
+        self.relay.rule = refuse
 
     def result_after_outage(self, handler: Callable[[Job], object]) -> Any:
         """Wakes a workflow with the signal `go` during an outage, which ends once it is deferred."""

@@ -28,7 +28,7 @@ def order(job):
     from shop import shipping as late
     return prices.BOOK
 
-print(worker._versioned_settings()[0])
+print(worker._code_version())
 """,
     "prices.py": "BOOK = 10\n",
     "shop/__init__.py": "",
@@ -139,7 +139,7 @@ class Replacements(Case):
 
     def test_workers_that_a_program_makes_on_purpose_all_run(self):
         variables = {}
-        with mock.patch("quorate._runner.Runner.drain") as drain:
+        with mock.patch("quorate._serving.Service.give_way") as drain:
             self.run_cell(self.source("a") + self.source("b"), variables)
             self.run_cell(self.source("c", variable="other"), variables)
         drain.assert_not_called()

@@ -1,38 +1,69 @@
-"""Counts what a workflow costs the worker. Raise a number here only on purpose."""
+"""Counts what a workflow costs the handlers' loop. Raise a number here only on purpose."""
 
 import asyncio
 import gc
+import json
+import unittest
 import weakref
 from collections import Counter
 from contextlib import ExitStack
+from functools import partial
 from unittest import mock
 
-from leasing import Leasing
+from quorate._execution import Execution, Served
+from quorate._layer import Layer
+from quorate._link import Platform
 
-from quorate import _loops
+START = {"type": "start", "job": 1, "id": "t1", "capability": "work", "input": [0, 0]}
+START |= {"content_type": "text/plain", "attempt": 1, "token": 1}
 
 
 async def double(number: int) -> int:
     return 2 * number
 
 
-class Cost(Leasing):
+class ScriptedCore:
+    """Answers like the core of a first run whose writes take no time."""
+
+    def __init__(self):
+        self.news = [START]
+        self.ended = asyncio.get_running_loop().create_future()
+        self.crossings = 0
+
+    def send(self, messages, data):
+        self.crossings += 1
+        for _job, command in json.loads(messages):
+            match command:
+                case {"wait": wait}:
+                    self.wait = wait
+                case "quiet" if self.wait:
+                    self.waiting, self.wait = self.wait, None
+                    [step] = self.waiting["operations"]
+                    self.news.append({"type": "try", "job": 1, "step": step, "try": step})
+                case {"end_try": {"step": step}}:
+                    outcomes = {
+                        "request": self.waiting["request"],
+                        "outcomes": [{"operation": step}],
+                    }
+                    self.news.append({"type": "outcomes", "job": 1, **outcomes})
+                case "end":
+                    self.ended.set_result(None)
+
+    def receive(self):
+        news, self.news = self.news, []
+        return (json.dumps(news), b"") if news else None
+
+
+class Cost(unittest.IsolatedAsyncioTestCase):
     async def cost_of(self, steps):
         async def workflow(job):
-            self.journal = weakref.ref(job._run._journal)
-            for number in range(steps):
-                await job.step(f"step/{number}", double, number)
+            self.attempt = weakref.ref(job._run)
+            self.results = [await job.step(f"step/{n}", double, n) for n in range(steps)]
 
-        self.serve(workflow)
         loop = asyncio.get_running_loop()
-        # A timer that fired would add work, so none is started.
-        timers = mock.patch.object(loop, "call_at")
-        spied = {
-            "tasks": (loop, "create_task"),
-            "futures": (loop, "create_future"),
-            "callbacks": (loop, "_call_soon"),
-            "promises": (_loops, "promise"),
-        }
+        core = ScriptedCore()
+        served = {"work": Served(workflow, True, True, 0, None)}
+        layer = Layer(core, Platform(), loop, partial(Execution, served))
         counts = Counter()
 
         def counting(name, function):
@@ -43,31 +74,29 @@ class Cost(Leasing):
             return call
 
         with ExitStack() as stack:
-            call_at = stack.enter_context(timers)
-            for name, (owner, method) in spied.items():
-                spy = counting(name, getattr(owner, method))
-                stack.enter_context(mock.patch.object(owner, method, spy))
-            self.assertTrue(await self.lease())
+            for method in ("create_task", "create_future", "_call_soon", "call_at"):
+                spy = counting(method, getattr(loop, method))
+                stack.enter_context(mock.patch.object(loop, method, spy))
+            layer.pump()
+            await core.ended
 
-        self.reports.complete.assert_awaited_once()
-        self.assertEqual(len(self.link.entries), steps)
-        return counts + Counter(timers=call_at.call_count)
+        self.assertEqual(self.results, [2 * number for number in range(steps)])
+        return counts + Counter(crossings=core.crossings)
 
     def assert_at_most(self, counts, **limits):
         self.assertEqual(counts - Counter(limits), Counter(), f"the excess of {counts}")
 
     async def test_workflow_of_three_steps(self):
-        # The two timers are shared by all leases: the engine's tick, and the first renewal.
         counts = await self.cost_of(3)
-        self.assert_at_most(counts, tasks=8, futures=4, callbacks=28, promises=1, timers=2)
+        self.assert_at_most(counts, create_task=4, create_future=3, _call_soon=17, crossings=7)
 
     async def test_each_further_step(self):
         counts = await self.cost_of(4) - await self.cost_of(3)
-        self.assert_at_most(counts, tasks=2, futures=1, callbacks=6)
+        self.assert_at_most(counts, create_task=1, create_future=1, _call_soon=4, crossings=2)
 
     async def test_attempt_is_freed_without_the_garbage_collector(self):
         gc.disable()
         self.addCleanup(gc.enable)
 
         await self.cost_of(3)
-        self.assertIsNone(self.journal())
+        self.assertIsNone(self.attempt())

@@ -6,15 +6,14 @@ import threading
 import unittest
 from contextlib import suppress
 from pathlib import Path
-from unittest import mock
 
-import test_merging
 import test_workflows
-from test_worker_requests import work
 from test_workflows import cluster
 from waiting import WAIT, until
 
-from quorate import StepFailed, Worker, _runner
+from quorate import StepFailed
+
+LOOKUP = "POST /FindSuccessor"
 
 
 def setUpModule():
@@ -23,24 +22,18 @@ def setUpModule():
 
 class Workflows(test_workflows.Case):
     def serve_old(self, handler, drain_timeout=10 * WAIT, **settings):
-        worker = cluster.worker(namespace=self.namespace, drain_timeout=drain_timeout)
+        self.use_relay()
+        worker = self.new_worker(drain_timeout=drain_timeout)
         worker.task(handler, strict=True, **settings)
         cluster.start(worker)
         return worker
 
-    def stop(self, worker):
-        """Returns the worker's drain, once that has begun."""
-        drain = worker._stop_runner.__self__._drain
-        worker.stop()
-        until(lambda: drain.has_begun)
-        return drain
-
     def replace(self, worker, handler):
         """Returns once the worker knows of its successor."""
         self.serve(handler, strict=True)
-        self.enterContext(mock.patch("quorate._drain._LOOKUP_TIMEOUT", WAIT))
-        [gate] = self.stop(worker)._gates
-        until(lambda: gate.has_successor)
+        worker.stop()
+        # The worker asks again only after it has got the answer.
+        until(lambda: self.relay.routes.count(LOOKUP) >= 2)
 
     def check_thirty_mails(self, **settings):
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
@@ -82,10 +75,12 @@ class Workflows(test_workflows.Case):
             job.step("first", lambda: self.note("first") and go.wait(WAIT))
             job.step("second", self.note, "second")
 
-        old = self.serve_old(steps, drain_timeout=WAIT)
+        old = self.serve_old(steps, drain_timeout=8)
         id = self.submit("steps", attempts=1)
         until(lambda: self.ran)
-        self.stop(old).on_step("steps", WAIT / 2)
+        old.stop()
+        # A second step that is as long as the first would now outlast the drain.
+        until(lambda: old._drain_left() < 3.5)
         go.set()
         until(lambda: not old._registered.is_set())
         self.assertEqual(self.ran, ["first"])
@@ -114,27 +109,3 @@ class Workflows(test_workflows.Case):
         self.replace(old, branches)
         go.set()
         self.assertEqual((self.result(id).json(), self.ran), ([True, True], ["slow", "fails"]))
-
-
-class Calls(test_merging.Case):
-    async def test_call_that_crosses_the_drain_is_answered(self):
-        self.enterContext(mock.patch.object(_runner, "_PAUSE_WAIT", WAIT, create=True))
-        self.enterContext(mock.patch.object(_runner, "_BEAT", WAIT))
-        worker = Worker(url=self.urls[0], token="unchecked", drain_timeout=WAIT)
-        worker.task("echo")(lambda job: job.text)
-        serving = asyncio.create_task(worker.serve(handle_signals=False))
-        (await self.next()).answer({"id": 7, "incarnation": 1})
-
-        poll = await self.next()
-        worker.stop()
-        paused = await self.next()
-        self.assertEqual((paused.http.method, paused.body["max_calls"]), ("POST", 0))
-
-        call = {"id": "c1", "input": {"text": "hi"}, "content_type": "text/plain", "reply": True}
-        call |= {"deadline_ms": WAIT * 1000, "attempt": 1, "trace": test_merging.TRACE}
-        poll.answer(work(calls=[call]))
-        for path in ("/v1/calls/c1/reply", "/v1/agents/7"):
-            request = await self.next()
-            self.assertEqual(request.http.path, path)
-            request.answer(None, 204)
-        await serving

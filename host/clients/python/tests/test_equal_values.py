@@ -9,8 +9,7 @@ from deploying import Case, cluster
 from test_stored_values import VALUES
 from test_typed import NOON, Item
 
-from quorate import PermanentError
-from quorate._workflow.state import Snapshot
+from quorate import PermanentError, SessionState
 
 # With the second, the state does not come with the lease.
 PADDINGS = ("", "x" * 100_000)
@@ -51,7 +50,7 @@ class Steps(Case):
     def test_refusal_names_the_step_and_the_place(self):
         self.flow(lambda job: job.step("charge", lambda: {"card": object()}))
         error = self.paused(self.begin()).error
-        self.assertRegex(error, r"'charge'.* cannot be stored: the object at \$\['card'\]")
+        self.assertRegex(error, r"`charge`.* cannot be stored: the object at \$\['card'\]")
 
 
 class State(Case):
@@ -66,12 +65,12 @@ class State(Case):
 
     def foreign_turn(self, body):
         """Writes as a plugin does, which knows nothing of companions."""
-        changes = Snapshot.changes
+        commands = SessionState._commands
 
-        def without_companions(snapshot):
-            return {key: it for key, it in changes(snapshot).items() if "$" not in key}
+        def without_companions(state, key):
+            return [command for command in commands(state, key) if "$" not in command[1]]
 
-        with mock.patch.object(Snapshot, "changes", without_companions):
+        with mock.patch.object(SessionState, "_commands", without_companions):
             self.turn(body)
 
     def test_three_adds_count_three(self):

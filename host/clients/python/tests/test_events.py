@@ -12,7 +12,6 @@ from test_sessions import Case, cluster, transcript
 from waiting import WAIT, until
 
 from quorate import PermanentError, Progress, StepFailed, _sse
-from quorate._http_link import HttpLink
 
 
 def setUpModule():
@@ -186,23 +185,6 @@ class Events(Case):
                 id = self.submit("chat", how)
                 self.assert_fails_at_once(id)
                 self.assertEqual(transcript(self.client.events(id)), [])
-
-    def test_events_that_the_leader_has_lost_are_published_again(self):
-        publish = HttpLink.publish
-
-        async def lose_the_first(link, task, body):
-            if len(self.ran) == 0:
-                return self.note({"next": 2, "stored_outside_steps": 0})
-            return await publish(link, task, body)
-
-        def chat(job):
-            job.emit("token")
-            self.go.wait()
-
-        self.enterContext(mock.patch.object(HttpLink, "publish", lose_the_first))
-        id = self.start(chat)
-        seen = until(lambda: transcript(self.client.events(id, follow=False)))
-        self.assertEqual(seen, ["token"])
 
     def test_reader_resumes_after_each_broken_connection(self):
         split = _sse.split

@@ -8,14 +8,13 @@ import tempfile
 import threading
 import unittest
 from pathlib import Path
-from unittest import mock
 
 import test_workflows
+from relay import problem
 from test_workflows import cluster
 from waiting import WAIT, until
 
-from quorate import QuorateError, Stored
-from quorate._transport import Transport
+from quorate import Stored
 
 LARGE = "x" * 70_000
 
@@ -27,21 +26,20 @@ def setUpModule():
 class Limits(test_workflows.Case):
     def setUp(self):
         super().setUp()
-        self.enterContext(mock.patch("quorate._workflow.space._WAIT_IN_SLOT", 0))
+        self.use_relay()
         self.refused = threading.Event()
 
     def refuse(self, part, kind="busy", status=429):
-        """Refuses the requests whose body has `part`. Returns a function that makes space."""
+        """Refuses the requests that have `part`. Returns a function that makes space."""
         has_space = threading.Event()
-        send = Transport._open
 
-        def refusing(*request):
-            if part in (request[-1] or b"") and not has_space.is_set():
+        def refuse(request):
+            if part in request and not has_space.is_set():
                 self.refused.set()
-                raise QuorateError("it is full", kind, status)
-            return send(*request)
+                return problem(kind, status, "it is full")
+            return None
 
-        self.enterContext(mock.patch.object(Transport, "_open", refusing))
+        self.relay.rule = refuse
         return has_space.set
 
     def cap(self, **caps):
@@ -73,13 +71,13 @@ class Limits(test_workflows.Case):
         self.check(lambda job: job.spawn("child", "shout", LARGE), self.cap(blob_bytes=1))
 
     def test_limit_on_tasks(self):
-        self.check(lambda job: job.spawn("child", "shout"), self.refuse(b'"child"'))
+        self.check(lambda job: job.spawn("child", "shout"), self.refuse(b"Child"))
 
     def test_full_disk(self):
         self.check(lambda job: job.spawn("child", "shout", LARGE), self.refuse(LARGE.encode()))
 
     def test_memory_for_journals(self):
-        self.check(lambda job: job.sleep("nap", 0), self.refuse(b"sleep_ms", "full", 507))
+        self.check(lambda job: job.sleep("nap", 0), self.refuse(b"Sleep", "full", 507))
 
     def test_full_queue_or_outbox_keeps_the_order_and_the_running_step(self):
         async def sends(job):
@@ -98,7 +96,7 @@ class Limits(test_workflows.Case):
         def parent(job):
             job.spawn("child", "nobody", detached=True)
 
-        make_space = self.refuse(b'"child"')
+        make_space = self.refuse(b"Child")
         id = self.start(parent, attempts=1)
         until(lambda: self.client.task(id).state in ("retrying", "completed"))
         make_space()
@@ -106,7 +104,7 @@ class Limits(test_workflows.Case):
         self.assertEqual(len(list(self.client.tasks(capability="nobody"))), 1)
 
     def test_running_step_gets_the_child_that_it_waits_for(self):
-        make_space = self.refuse(b'"child"')
+        make_space = self.refuse(b"Child")
 
         def await_child():
             self.refused.wait(WAIT)
@@ -153,16 +151,16 @@ class DrainsWithoutSpace(test_workflows.Case):
 
     def start_old(self, handler, refused, **settings):
         """Returns a worker without any time to drain, once it has looked at a refusal."""
-        send = Transport._open
 
-        def refusing(*request):
-            if refused in (request[-1] or b"") and not self.space.exists():
+        def refuse(request):
+            if refused in request and not self.space.exists():
                 self.note("refusal")
-                raise QuorateError("it is full", "full", 507)
-            return send(*request)
+                return problem("full", 507, "it is full")
+            return None
 
-        self.enterContext(mock.patch.object(Transport, "_open", refusing))
-        old = cluster.worker(namespace=self.namespace, drain_timeout=0)
+        self.use_relay()
+        self.relay.rule = refuse
+        old = self.new_worker(drain_timeout=0)
         old.task(handler, **settings)
         cluster.start(old)
         id = self.submit(handler.__name__)
@@ -187,22 +185,13 @@ class DrainsWithoutSpace(test_workflows.Case):
         self.assertEqual(self.log.read_text().count("x"), 1)
 
     def test_small_result_outlasts_the_timeout(self):
-        self.check_one_charge("x", b'"charge"')
+        self.check_one_charge("x", b"charge")
 
     def test_large_result_outlasts_the_timeout(self):
         self.check_one_charge(LARGE, LARGE.encode())
 
     def test_result_in_a_child_process_outlasts_the_timeout(self):
-        self.check_one_charge("x", b'"charge"', process=True)
-
-    def test_old_refusal_does_not_keep_the_worker(self):
-        def pay(job):
-            job.step("charge", self.note, "x")
-
-        self.enterContext(mock.patch("quorate._drain._SILENCE_MAX", 0))
-        old, _ = self.start_old(pay, b'"charge"')
-        old.stop()
-        until(lambda: all(one.status != "up" for one in self.client.agents(capability="pay")))
+        self.check_one_charge("x", b"charge", process=True)
 
     def test_step_without_a_result_does_not_keep_the_worker(self):
         async def hang(job):

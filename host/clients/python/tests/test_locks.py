@@ -35,7 +35,7 @@ class InWorkflows(Case):
         self.flow(handler)
         ids = [self.begin(), self.begin()]
         for id in ids:
-            self.assertRegex(self.paused(id).error, "under the lock 'account'.*inside one step")
+            self.assertRegex(self.paused(id).error, "under the lock `account`.*inside one step")
         self.assertEqual(self.balance, 100)
         return ids
 
@@ -129,7 +129,7 @@ class Losses(Case):
 
         self.flow(flow)
         task = self.paused(self.begin())
-        self.assertIn("the step 'withdraw' lost its lock", task.error)
+        self.assertIn("the step `withdraw` failed: it lost its lock", task.error)
         self.assertEqual((task.run.until_retry, self.ran), (True, ["withdraw"]))
 
 

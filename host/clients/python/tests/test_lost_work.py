@@ -37,7 +37,7 @@ class Children(Case):
 
         self.deploy(tasks={"flow": self.spawning, "receipt": receipt})
         id = self.begin()
-        self.assertRegex(self.paused(id).error, "'receipt/3'.*no such address")
+        self.assertRegex(self.paused(id).error, "`receipt/3`.*no such address")
 
         self.note("fixed")
         self.client.retry(id)
@@ -111,7 +111,7 @@ class Capabilities(Case):
         self.deploy(tasks={"refund": self.note, "charge": self.note})
         task = self.ended(self.begin([]))
         self.assertEqual((task.state, task.attempts, self.ran), ("dead-letter", 1, []))
-        self.assertIn("name one of charge, refund", task.error)
+        self.assertIn("has several: charge, refund", task.error)
 
     def test_task_without_a_capability_goes_to_the_only_handler(self):
         self.flow(lambda job: "only")

@@ -22,7 +22,6 @@ from quorate import (
 )
 from quorate._config import resolve
 from quorate._leader import LeaderHint
-from quorate._reports import Reports
 from quorate.testing import LocalCluster
 
 STATUSES = {"invalid": 400, "forbidden": 403, "conflict": 409, "busy": 429, "unavailable": 503}
@@ -213,44 +212,6 @@ class Submissions(Case):
         self.assertEqual(single.http.headers["traceparent"], parent)
         batch.accept()
         await asyncio.gather(*callers)
-
-
-class Results(Case):
-    async def test_effects_go_with_their_results(self) -> None:
-        reports = Reports(self.client._http, {"id": 7, "incarnation": 2})
-        effects = {"state": {"draft": None}}
-        callers = asyncio.gather(
-            *(reports.complete(f"t{n}", n, {}, None if n == 1 else effects) for n in range(3))
-        )
-        (lone := await self.next()).answer(None, 204)
-        self.assertEqual(lone.body, {"token": 0, "result": {}, **effects})
-
-        (batch := await self.next()).answer({"results": [{"accepted": True}] * 2})
-        results = [{"task": f"t{n}", "token": n, "result": {}} for n in (1, 2)]
-        self.assertEqual(batch.body["results"], results)
-        self.assertEqual(batch.body["effects"], [{"task": "t2", "token": 2, **effects}])
-        await callers
-
-    async def test_reports_share_an_exchange_at_the_leader(self) -> None:
-        reports = Reports(self.client._http, {"id": 7, "incarnation": 2})
-        completions = [reports.complete(f"t{n}", n, {"text": "x"}) for n in range(3)]
-        callers = asyncio.gather(
-            *completions, reports.fail("t3", 3, "bad", False), return_exceptions=True
-        )
-        (lone := await self.next()).answer(None, 204, leader=self.urls[1])
-        self.assertEqual(lone.http.path, "/v1/tasks/t0/complete")
-        batch = await self.next()
-        self.assertEqual((batch.node, batch.http.path), (1, "/v1/agents/7/exchange"))
-        results = [{"task": f"t{n}", "token": n, "result": {"text": "x"}} for n in (1, 2)]
-        results.append({"task": "t3", "token": 3, "error": "bad", "retry": False})
-        self.assertEqual(batch.body, {"incarnation": 2, "max": 0, "results": results})
-        refused = [{"accepted": False, "problem": problem(kind)} for kind in ("conflict", "busy")]
-        batch.answer({"results": [{"accepted": True}, *refused]})
-        (repeat := await self.next()).answer(None, 204)
-        self.assertEqual(repeat.http.path, "/v1/tasks/t3/fail")
-        self.assertEqual(repeat.body, {"token": 3, "reason": "bad", "retry": False})
-        outcomes = [it and type(it) for it in await callers]
-        self.assertEqual(outcomes, [None, None, ConflictError, None])
 
 
 class Leader(Case):

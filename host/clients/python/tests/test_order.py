@@ -5,7 +5,6 @@ import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from unittest import mock
 
 from deploying import Case, cluster
 from waiting import WAIT, until
@@ -147,7 +146,7 @@ class Deploys(OrderCase):
 
         self.flow(lambda job: inbox(job, sends_mail=True))
         self.client.signal(id, "message/5")
-        self.assertIn("began 'mail/0'", self.paused(id).error)
+        self.assertIn("began `mail/0`", self.paused(id).error)
         self.assertEqual(self.ran, [])
 
     def failing_order(self):
@@ -164,7 +163,7 @@ class Deploys(OrderCase):
         id = self.failing_order()
         candidate = self.build(tasks={"flow": renamed})
         [problem] = until(candidate.check_replay)
-        self.assertIn("the step 'charge', which an earlier attempt tried", problem.reason)
+        self.assertIn("before it asks for the recorded `charge`", problem.reason)
 
         self.flow(renamed)
         self.assertIn("--from charge", self.paused(id).error)
@@ -188,7 +187,6 @@ class Deploys(OrderCase):
                 list(pool.map(lambda item: job.step(f"{name}/{item}", self.note, name), "abc"))
             job.signal("close")
 
-        self.enterContext(mock.patch("quorate._workflow.scheduler._DOUBT_THREADS", 0.05))
         self.flow(lambda job: paying(job, "charge"))
         id = self.begin()
         self.suspended(id, "close")

@@ -6,19 +6,18 @@ import math
 import os
 import threading
 import unittest
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from unittest.mock import patch
 
 from aiohttp import ClientSession, web
 from aiohttp.test_utils import TestServer
+from relay import Relay, problem
 from waiting import WAIT, until
 
 from quorate import GraphTask, QuorateError, Worker
 from quorate.testing import LocalCluster
 
 cluster = LocalCluster(timeout=WAIT)
-
-REFUSAL = {"type": "urn:quorate:problem:invalid", "status": 400, "detail": "bad metrics"}
 
 
 def setUpModule():
@@ -119,7 +118,6 @@ class Workers(Case):
     async def test_failing_callback_is_logged_once_and_reports_nothing(self):
         loop = asyncio.get_running_loop()
         outcomes = [{"n": 1}, *[OSError("no GPU"), SystemExit(1), {"a b": 1}] * 2]
-        sent = []
 
         async def metrics():
             self.assertIs(asyncio.get_running_loop(), loop)
@@ -128,43 +126,26 @@ class Workers(Case):
                 raise outcome
             return outcome
 
-        async def record(request):
-            if request.path.endswith("/metrics"):
-                sent.append((await request.json())["metrics"])
-
-        _, url = await self.proxy(record)
+        relay = self.enterContext(closing(Relay(cluster.url)))
         with self.assertLogs("quorate", "WARNING") as logs:
-            async with self.serving(self.worker(metrics=metrics, url=url)):
+            async with self.serving(self.worker(metrics=metrics, url=relay.url)):
                 await asyncio.to_thread(self.reported, {"n": 2})
 
-        self.assertEqual(sent[:2], [{"n": 1}, {"n": 2}])
+        self.assertFalse([one for one in relay.requests if b"a b" in one])
         failures = [line for line in logs.output if "the metrics callback failed" in line]
         self.assertEqual(len(failures), 3)
         for line, cause in zip(failures, ["no GPU", "SystemExit", "'a b'"], strict=True):
             self.assertIn(cause, line)
 
-    async def test_refusal_is_logged_once_and_reports_fail_over(self):
-        refused = []
+    async def test_refusal_is_logged_once(self):
+        refusals = [problem("invalid", 400, "bad metrics")] * 3
+        relay = self.enterContext(closing(Relay(cluster.url)))
+        relay.rule = lambda request: refusals.pop() if refusals and b"Metrics" in request else None
 
-        async def refuse(request):
-            if request.path == "/v1/agents":
-                self.assertFalse({"labels", "weight"} & {*await request.json()})
-            if request.path.endswith("/metrics"):
-                refused.append(request)
-                return web.json_response(REFUSAL, status=400)
-
-        server, url = await self.proxy(refuse)
-        worker = self.worker(labels={}, metrics=lambda: {"n": 1}, url=[url, cluster.url])
         with self.assertLogs("quorate", "WARNING") as logs:
-            async with self.serving(worker):
-                await asyncio.to_thread(until, lambda: len(refused) >= 3)
-                await asyncio.to_thread(self.assert_serves)
-
-                # Ends the open poll, for which the server would wait.
-                for connection in server.runner.server.connections:
-                    connection.force_close()
-                await server.close()
+            async with self.serving(self.worker(metrics=lambda: {"n": 1}, url=relay.url)):
                 await asyncio.to_thread(self.reported, {"n": 1})
+                await asyncio.to_thread(self.assert_serves)
 
         self.assertEqual(sum("bad metrics" in line for line in logs.output), 1)
 

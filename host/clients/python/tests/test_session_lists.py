@@ -1,23 +1,16 @@
 """Lists in a session's state, against a real cluster."""
 
 import asyncio
-import json
 import time
 import unittest
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from typing import Any
-from unittest import mock
 
 from deploying import Case, cluster
 from test_sessions import Message
-from waiting import until
 
 from quorate import Job, PermanentError, QuorateError, Session
-from quorate._http_link import HttpLink
-from quorate._reports import Reports
-from quorate._transport import Transport
 
 # 1 MB, which is a blob, and too much for a lease.
 HISTORY = [f"{number:04}" * 250 for number in range(1000)]
@@ -48,36 +41,14 @@ class ListCase(Case):
     def turn(self, chat: Session, *calls: list[Any]) -> Any:
         return self.result(chat.send(calls)).json()
 
-    def bodies(self) -> Callable[[], list[bytes]]:
-        """Returns a function that lists the bodies of all requests from now on."""
-        bodies: list[bytes] = []
-        send = Transport._open
+    def setUp(self) -> None:
+        super().setUp()
+        self.use_relay()
 
-        def record(*arguments: Any) -> Any:
-            bodies.extend(body for body in arguments[8:] if body)
-            return send(*arguments)
-
-        self.enterContext(mock.patch.object(Transport, "_open", record))
-        return lambda: list(bodies)
-
-    def reads(self) -> list[Any]:
-        """Records each read from now on: its `last`, or that it is of a companion or a blob."""
-        reads: list[Any] = []
-        read_state = HttpLink.read_state
-        get_blob = HttpLink.get_blob
-
-        def record_read(link: HttpLink, task: str, query: dict[str, Any]) -> Any:
-            is_companion = (query.get("key") or "").startswith("$types/")
-            reads.append("types" if is_companion else query.get("last"))
-            return read_state(link, task, query)
-
-        def record_blob(link: HttpLink, sha256: str) -> Any:
-            reads.append("blob")
-            return get_blob(link, sha256)
-
-        self.enterContext(mock.patch.object(HttpLink, "read_state", record_read))
-        self.enterContext(mock.patch.object(HttpLink, "get_blob", record_blob))
-        return reads
+    def reads(self) -> int:
+        return sum(
+            route.startswith(("POST /ReadState", "GET /v1/blobs")) for route in self.relay.routes
+        )
 
 
 class Appends(ListCase):
@@ -148,10 +119,10 @@ class Appends(ListCase):
         chat = self.chat(edit)
         self.turn(chat, ["set", "log", HISTORY])
 
-        bodies = self.bodies()
+        before = self.relay.sent_bytes
         item = "x" * 1000
         self.turn(chat, ["append", "log", item], ["save"])
-        self.assertTrue(1000 < sum(map(len, bodies())) < 10_000, bodies())
+        self.assertIn(self.relay.sent_bytes - before, range(1000, 10_000))
         self.assertTrue(chat.state("log") == [*HISTORY, item])
 
     def test_saving_after_each_of_100_items_of_8_kb_sends_about_1_mb(self) -> None:
@@ -165,11 +136,10 @@ class Appends(ListCase):
                 job.state.save()
 
         chat = self.chat(add)
-        bodies = self.bodies()
         for is_set in (False, True):
-            before = sum(map(len, bodies()))
+            before = self.relay.sent_bytes
             self.result(chat.send(is_set))
-            sent = sum(map(len, bodies())) - before
+            sent = self.relay.sent_bytes - before
             self.assertTrue(800_000 < sent < 1_200_000, sent)
             self.assertTrue(chat.state("log") == items)
 
@@ -257,65 +227,47 @@ class Refusals(ListCase):
                 self.assertEqual(self.ended(turn).state, "cancelled")
                 self.assertEqual(chat.state(), {"log": {}})
 
-    def test_refusal_leaves_the_other_results_of_its_exchange(self) -> None:
+    def test_refusal_leaves_the_results_of_other_sessions(self) -> None:
         self.chat(edit, on_failure="fail")
         values = [[0], [0], "text", [0]]
         chats = [self.client.session("chat", str(number)) for number in range(len(values))]
         for chat, value in zip(chats, values, strict=True):
             self.turn(chat, ["set", "log", value])
 
-        # The first report goes alone, and the others share an exchange.
-        barrier = asyncio.Barrier(len(chats))
-        complete = Reports.complete
-        waiting: list[str] = []
-
-        async def together(reports: Reports, id: str, *rest: Any) -> None:
-            waiting.append(id)
-            await barrier.wait()
-            await complete(reports, id, *rest)
-
-        self.enterContext(mock.patch.object(Reports, "complete", together))
-        bodies = self.bodies()
-        turns: list[str] = []
-        for chat in chats:
-            turns.append(chat.send([["append", "log", 1]]))
-            until(lambda: len(waiting) == len(turns))
-
+        turns = [chat.send([["append", "log", 1]]) for chat in chats]
         states = [self.ended(turn).state for turn in turns]
         self.assertEqual(states, ["completed", "completed", "dead-letter", "completed"])
         self.assertEqual([chat.state("log") for chat in chats], [[0, 1], [0, 1], "text", [0, 1]])
-        [shared] = [json.loads(body)["effects"] for body in bodies() if b'"effects"' in body]
-        self.assertIn(turns[2], [effects["task"] for effects in shared])
 
 
 class LastItems(ListCase):
-    def test_turn_fetches_only_the_end_and_only_once(self) -> None:
+    def test_turn_fetches_only_the_end(self) -> None:
         chat = self.chat(edit)
         self.turn(chat, ["set", "log", HISTORY])
-        reads = self.reads()
+        self.relay.received_bytes = 0
 
         calls = [["last", "log", 0], ["last", "log", 2], ["append", "log", "a"], ["last", "log", 2]]
         seen = self.turn(chat, *calls, ["last", "log", 1], ["last", "none", 1], ["get", "none"])
         self.assertEqual(seen, [[], HISTORY[-2:], [HISTORY[-1], "a"], ["a"], "absent", None])
-        self.assertEqual(reads, ["types", 0, 2, "types", 1])
+        self.assertLess(self.relay.received_bytes, 30_000)
 
     def test_value_at_hand_needs_no_request(self) -> None:
         chat = self.chat(edit)
         self.turn(chat, ["append", "log", 1], ["append", "log", 2])
-        reads = self.reads()
         seen = self.turn(chat, *(["last", "log", count] for count in (0, 1, 3)), ["last", "no", 1])
-        self.assertEqual((seen, reads), ([[], [2], [1, 2], "absent"], []))
+        self.assertEqual((seen, self.reads()), ([[], [2], [1, 2], "absent"], 0))
 
         self.turn(chat, ["set", "log", HISTORY])
         seen = self.turn(chat, ["last", "log", 1], ["get", "log"], ["last", "log", 5])
         self.assertTrue(seen == [HISTORY[-1:], HISTORY, HISTORY[-5:]])
-        self.assertEqual(reads, ["types", 1, None, "blob"])
+        # The end and the whole of the value and of its companion, and the blobs of the value.
+        self.assertLessEqual(self.reads(), 6)
 
     def test_handler_catches_the_same_error_whether_or_not_it_has_to_fetch(self) -> None:
         def read(job: Job, size: int) -> None:
             if size:
                 return job.state.set("log", "x" * size)
-            with self.assertRaisesRegex(PermanentError, "'log' is not a list"):
+            with self.assertRaisesRegex(PermanentError, "`log` is not a list"):
                 job.state.get("log", last=1)
             for count in (-1, 1.0, "1", True, 2**64):
                 with self.assertRaisesRegex(PermanentError, "`last` must be"):

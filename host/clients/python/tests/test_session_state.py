@@ -2,8 +2,8 @@
 
 import asyncio
 import unittest
-from unittest import mock
 
+from relay import problem
 from test_sessions import Case, Message, append, cluster, transcript
 
 from quorate import PermanentError
@@ -35,12 +35,16 @@ class State(Case):
         self.assertEqual(chat.state(), {"items": [Message("é\ud800")], "null": None})
 
     def test_simple_turn_needs_no_request_of_its_own(self):
+        self.use_relay()
         chat = self.session(append)
-        paths = self.requests()
         for item in range(3):
             self.result(chat.send(item))
 
-        extra = [path for path in paths() if path.endswith(("state", "journal", "events", "blobs"))]
+        extra = [
+            one
+            for one in self.relay.routes
+            if one.endswith(("State", "journal", "events", "blobs"))
+        ]
         self.assertEqual(extra, [])
         self.assertEqual(chat.state("items"), [0, 1, 2])
 
@@ -91,9 +95,13 @@ class State(Case):
                 self.assertEqual(chat.state(), {})
 
     def test_refused_completion_fails_the_turn(self):
-        self.enterContext(mock.patch("quorate._effects._VALUE_BYTES_MAX", 1 << 20))
+        self.use_relay()
+        refusal = problem("too-large", 413, "the value is too large")
+        self.relay.rule = lambda request: (
+            refusal if b"Finish" in request and b"xxx" in request else None
+        )
         chat = self.session(append, on_failure="fail")
-        self.assert_fails_at_once(chat.send("x" * 100_000))
+        self.assert_fails_at_once(chat.send("xxx"))
         self.assertEqual(chat.state(), {})
 
     def test_plain_task_has_no_state(self):

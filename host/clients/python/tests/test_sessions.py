@@ -9,14 +9,12 @@ import unittest
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from unittest import mock
 
 import test_workflows
 from test_workflows import cluster
 from waiting import WAIT, until
 
 from quorate import ConflictError, NotFoundError, Payload, PermanentError, Progress, QuorateError
-from quorate._transport import Transport
 
 
 def setUpModule():
@@ -50,7 +48,7 @@ async def append(job, item):
 
 class Case(test_workflows.Case):
     def worker(self, *handlers, concurrency=2, **options):
-        worker = cluster.worker(namespace=self.namespace, concurrency=concurrency, **options)
+        worker = self.new_worker(concurrency=concurrency, **options)
         self.addCleanup(worker.stop)
         for handler in handlers:
             worker.session(handler)
@@ -63,12 +61,6 @@ class Case(test_workflows.Case):
     def assert_fails_at_once(self, id):
         task = self.ended(id)
         self.assertEqual((task.state, task.attempts), ("dead-letter", 1), task.error)
-
-    def requests(self):
-        """Returns a function that lists the paths of all requests from now on."""
-        spy = mock.patch.object(Transport, "_open", autospec=True, side_effect=Transport._open)
-        calls = self.enterContext(spy).call_args_list
-        return lambda: [call.args[3] for call in calls]
 
 
 class Chats(Case):
@@ -147,7 +139,6 @@ class Chats(Case):
         async def ask(job, in_branch):
             await (asyncio.gather(question(job)) if in_branch else question(job))
 
-        self.enterContext(mock.patch("quorate._workflow.publisher._LINGER", WAIT))
         chat = self.session(ask)
         for in_branch in (False, True, False):
             events = self.client.events(chat.send(in_branch))
@@ -186,7 +177,6 @@ class Chats(Case):
             finally:
                 self.note("stopped")
 
-        self.enterContext(mock.patch("quorate._running_turns._STOP_WAIT", WAIT))
         chat = self.session(slow)
         first = chat.send("first")
         second = chat.send("second")

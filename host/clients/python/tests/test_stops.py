@@ -1,7 +1,6 @@
 """Stopping a turn, interruptible steps, steps in doubt, and the saves that outlive a turn."""
 
 import asyncio
-import math
 import os
 import subprocess
 import sys
@@ -9,15 +8,11 @@ import unittest
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from unittest import mock
 
 from deploying import FEW_ATTEMPTS, Case, cluster
 from waiting import WAIT, until
 
 from quorate import Cancelled, CancelPhase, NotFoundError, PermanentError, StepFailed, Worker
-from quorate._cancel_watch import CancelWatch
-from quorate._workflow.cancels import Cancellation
-from quorate._workflow.journal import Journal
 
 WORDS = ["Your ", "refund ", "of ", "fifty ", "euros ", "is ", "on ", "its "]
 
@@ -307,35 +302,6 @@ class InterruptibleSteps(StopCase):
         self.client.cancel(id, grace=WAIT)
         self.flow(flow)
         self.assertEqual(self.result(id).json(), ["charge"])
-
-
-class Deadlines(unittest.TestCase):
-    def test_only_a_stop_waits_for_steps_without_a_limit(self):
-        def deadline(**fields):
-            entry = {"name": "$cancel", "kind": "cancel", "seq": 1, "created": 0, "due": 30_000_000}
-            cancellation = Cancellation(
-                Journal("t1", 1, mock.Mock, print, entries=[entry | fields])
-            )
-            cancellation.refresh()
-            return cancellation.steps_deadline
-
-        self.assertLess(deadline(), math.inf)
-        self.assertEqual(deadline(value={"text": "stop"}), math.inf)
-
-
-class Polls(unittest.IsolatedAsyncioTestCase):
-    async def test_one_request_covers_all_tasks_and_an_error_is_survived(self):
-        poll = mock.AsyncMock(side_effect=[OSError, ["t2"]])
-        watch = CancelWatch(asyncio.get_running_loop(), poll, interval=0)
-        self.addAsyncCleanup(watch.aclose)
-        other = mock.Mock()
-        cancelled = asyncio.Event()
-        watch.add("t1", other)
-        watch.add("t2", cancelled.set)
-
-        await cancelled.wait()
-        asked = [sorted(call.args[0]) for call in poll.call_args_list[:2]]
-        self.assertEqual((asked, other.call_count), ([["t1", "t2"]] * 2, 0))
 
 
 class Saves(Case):

@@ -8,8 +8,6 @@ from contextlib import suppress
 from deploying import Case, cluster
 
 from quorate import StepFailed
-from quorate._workflow import event_notes
-from quorate._workflow.events import EventLog
 
 
 def setUpModule():
@@ -30,7 +28,7 @@ class SkippedWaits(Case):
         turn = session.send(50)
         self.suspended(turn, "approve")
         [problem] = self.build(sessions={"chat": self.refunds(100)}).check_replay()
-        self.assertRegex(problem.reason, "'pay' in its past.*'approve'")
+        self.assertRegex(problem.reason, "`pay` in its past.*`approve`")
 
         self.chat(self.refunds(100), "v2", **options)
         session.signal("approve", "no")
@@ -59,7 +57,7 @@ class SkippedWaits(Case):
         cluster.start(worker)
         pausing, lenient = self.begin("pausing"), self.begin("lenient")
         self.skip_time(60)
-        self.assertIn("without asking for the sleep 'cool-off'", self.paused(pausing).error)
+        self.assertIn("without asking for the recorded `cool-off`", self.paused(pausing).error)
         self.assertEqual((self.result(lenient).text, self.ran), ("lenient", ["lenient"]))
 
     def test_waits_that_an_unchanged_program_leaves_behind_are_not_skipped(self):
@@ -100,7 +98,7 @@ class ChangedEvents(Case):
         self.suspended(id, "first")
         self.assertEqual(self.problems(*["other"] * len(old)), [])
         [reason] = self.problems(*new)
-        self.assertRegex(reason, f"emits {len(new)} events? .* has stored {len(old)}")
+        self.assertRegex(reason, f"emits {len(new)} .* had stored {len(old)}")
 
         self.flow(self.emitting(*new), "v2")
         self.client.signal(id, "first")
@@ -121,7 +119,7 @@ class ChangedEvents(Case):
         self.flow(self.emitting("question"))
         self.suspended(self.begin(), "first")
         self.assertEqual(self.problems("question"), [])
-        self.assertRegex(*self.problems(), "emits 0 events .* has stored 1")
+        self.assertRegex(*self.problems(), "emits 0 .* had stored 1")
 
     def test_event_after_a_caught_failure_keeps_its_place(self):
         clock = itertools.count()
@@ -140,63 +138,3 @@ class ChangedEvents(Case):
         self.flow(flow, "v2")
         self.client.signal(id, "go")
         self.assertEqual(self.events(id), [{"time": 0}, "end"])
-
-
-class Alignment(unittest.TestCase):
-    """An event is a place and one letter. The letter `|` is the start of a step."""
-
-    def new_events(self, stored, emitted, *, version="v2", count=None):
-        def parse(events):
-            return [(int(event[:-1]), event[-1].encode()) for event in events.split()]
-
-        log = EventLog()
-        log.expect_replay()
-        log.version = version
-        log.on_stored_count(len(stored.split()) if count is None else count)
-        log.on_loaded(event_notes.encode(0, parse(stored), "v1"))
-        for place, data in parse(emitted):
-            log.move_to(place)
-            if data == b"|":
-                log.begin_try("step")
-            else:
-                log.add(data, None)
-        log.seal(has_failed=False)
-
-        new = log.take_outside(log.count, 1 << 20)
-        return " ".join(f"{event.place}{event.data.decode()}" for event in new)
-
-    def test_events_are_matched_by_content_and_then_by_count_at_each_place(self):
-        cases = [
-            ("0a 0b", "0b 0a", ""),
-            ("0a", "0a 0a", "0a"),
-            ("0a 0t", "0u 0a 0x", "0x"),
-            ("0a 0b 3c", "0b 3c 3d", "3d"),
-            ("3a", "0a 3b 5a", "0a 5a"),
-        ]
-        for stored, emitted, new in cases:
-            with self.subTest(stored=stored, emitted=emitted):
-                self.assertEqual(self.new_events(stored, emitted), new)
-                self.assertEqual(self.new_events(stored, emitted, version=None), new)
-
-    def test_new_event_before_a_step_does_not_replace_a_stored_one_after_it(self):
-        cases = [
-            ("0a", "0x 0| 0a", "0x"),
-            ("0a", "0x 0| 0a 0a", "0x 0a"),
-            ("0a", "0x 0| 0y 0a", "0x 0y"),
-            ("0a 0b", "0x 0y 0| 0a 0b", "0x 0y"),
-            ("0a 0t", "0u 0x 0| 0a", "0x"),
-            ("0a 0t", "0u 0| 0a", ""),
-            ("0a 3a", "0x 0| 3a 3a", "3a"),
-        ]
-        for stored, emitted, new in cases:
-            with self.subTest(stored=stored, emitted=emitted):
-                self.assertEqual(self.new_events(stored, emitted), new)
-
-    def test_same_version_and_incomplete_notes_skip_by_count(self):
-        self.assertEqual(self.new_events("0a", "0x 0a", version="v1"), "0a")
-        self.assertEqual(self.new_events("0a", "0x 0y 0a", count=2), "0a")
-
-    def test_many_events_get_several_notes_within_the_limit(self):
-        notes = event_notes.encode(0, [(2**60, b"x")] * 1000, '"' * 128)
-        self.assertEqual(len(event_notes.parse(notes, 1000)), 1000)
-        self.assertLessEqual(max(len(note["value"]["base64"]) for note in notes) * 3 / 4, 16 << 10)

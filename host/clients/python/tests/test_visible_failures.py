@@ -1,5 +1,6 @@
 """A failure shows in the worker's log, and in the call that waits for its run."""
 
+import ctypes
 import logging
 import logging.handlers
 import unittest
@@ -43,7 +44,9 @@ class Workers(Logged):
 
         self.assertGreater(self.client.task(id).attempts, 10)
         headings = [line.partition("\n")[0] for line in self.logged("in call_bank")]
-        self.assertEqual(headings, [f"step 'charge' of job {id} failed", f"job {id} failed"])
+        self.assertEqual(len(headings), 2, headings)
+        self.assertRegex(headings[0], f"^{id}: the step `charge` failed")
+        self.assertRegex(headings[1], f"^{id}: .* failed: StepFailed")
 
     def test_step_that_is_retried_and_caught_is_logged_with_its_stack(self):
         def flow(job):
@@ -107,8 +110,8 @@ class Drains(Logged):
         until(lambda: "$running/slow" in self.journal(id))
 
         self.deployed.stop()
-        [progress, *_] = until(lambda: self.logged("draining: "))
-        self.assertRegex(progress, f"1 left \\({id}\\), for at most 5[0-9][0-9] s more")
+        [progress, *_] = until(lambda: self.logged("draining; "))
+        self.assertRegex(progress, f"1 running, for at most (600|5[0-9][0-9]) s more: {id}")
 
         may_end.set()
         until(lambda: not self.deployed._registered.is_set())
@@ -119,13 +122,11 @@ class ChildProcesses(Logged):
     def test_failing_step_is_logged_by_the_worker(self):
         self.flow(pay, process=True)
         self.begin()
-        until(lambda: self.logged("step 'charge' of job"))
-        self.assertIn("in call_bank", self.logged("step 'charge' of job")[0])
+        until(lambda: self.logged("the step `charge` failed"))
+        self.assertIn("in call_bank", self.logged("the step `charge` failed")[0])
 
-    def test_first_step_is_noted_before_it_starts_and_its_run_pauses(self):
-        def flow(job):
-            names = job.step("read", lambda: list(self.journal(job.id)))
-            job.step(f"${names}", int)
-
-        self.flow(flow, process=True)
-        self.assertIn("$running/read", self.paused(self.begin()).error)
+    def test_step_that_holds_the_gil_is_noted_as_running(self):
+        self.flow(lambda job: job.step("hog", ctypes.PyDLL(None).sleep, WAIT), process=True)
+        id = self.begin()
+        until(lambda: "$running/hog" in self.journal(id))
+        self.client.cancel(id, grace=0)

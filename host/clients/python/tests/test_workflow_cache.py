@@ -1,15 +1,15 @@
 """What a long journal costs a worker, and when its cached copy must not be used."""
 
 import unittest
-from unittest import mock
 
 from test_workflows import WAIT, Case, cluster
 
 from quorate import Cancelled
-from quorate._transport import Transport
 
 # Enough steps for the journal to be cached, and too many for a lease to carry it.
 STEPS = 70
+# An entry with its share of the frames around it.
+ENTRY_BYTES = 200
 
 
 def setUpModule():
@@ -19,16 +19,7 @@ def setUpModule():
 class LongJournals(Case):
     def setUp(self):
         super().setUp()
-        self.entries_read = 0
-        send = Transport.json
-
-        async def counting(transport, method, path, *args, **options):
-            answer = await send(transport, method, path, *args, **options)
-            if path.endswith("/journal"):
-                self.entries_read += len(answer["entries"])
-            return answer
-
-        self.enterContext(mock.patch.object(Transport, "json", counting))
+        self.use_relay()
 
     def test_loop_with_short_sleeps_is_linear(self):
         turns = 300
@@ -42,7 +33,7 @@ class LongJournals(Case):
         self.result(id)
         self.assertEqual(self.ran, list(range(turns)))
         # A turn changes three entries. A replay in every turn would read 90,000.
-        self.assertLess(self.entries_read, 10 * turns)
+        self.assertLess(self.relay.received_bytes, 10 * turns * ENTRY_BYTES)
         self.assertLess(self.client.task(id).attempts, turns / 5)
 
     def test_wake_up_reads_only_the_changes(self):
@@ -52,10 +43,10 @@ class LongJournals(Case):
 
         id = self.start(waiting)
         self.suspended(id, "go")
-        self.entries_read = 0
+        self.relay.received_bytes = 0
         self.client.signal(id, "go")
         self.result(id)
-        self.assertLess(self.entries_read, 10)
+        self.assertLess(self.relay.received_bytes, 10 * ENTRY_BYTES)
 
     def test_retry_from_a_step_drops_the_cached_results(self):
         async def stepping(job):

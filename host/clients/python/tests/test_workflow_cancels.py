@@ -2,36 +2,15 @@
 
 import asyncio
 import unittest
-from unittest import mock
 
 from test_workflows import WAIT, Case, cluster
 from waiting import until
 
 from quorate import Cancelled, ChildFailed
-from quorate._workflow.engine import Engine
-from quorate._workflow.journal import Addition, Journal
 
 
 def setUpModule():
     unittest.enterModuleContext(cluster)
-
-
-class Writes(unittest.IsolatedAsyncioTestCase):
-    async def test_child_from_before_a_cancel_does_not_share_a_write_with_the_compensation(self):
-        link = mock.AsyncMock()
-        link.write.return_value = {"suspended": False, "entries": [], "more": False}
-        engine = Engine(link, asyncio.get_running_loop())
-        journal = Journal("t1", 1, lambda: engine, lambda: None)
-
-        journal.add(Addition("ship", "child", {"child": {}}, b""))
-        journal._merge([{"name": "$cancel", "kind": "cancel", "seq": 1}])
-        journal.add(Addition("$interrupted", "step", {}, b""))
-        journal.add(Addition("refund", "child", {"child": {}}, b""))
-        await journal.flush()
-
-        bodies = [call.args[0] for call in link.write.call_args_list]
-        writes = [(body["after"], [one["name"] for one in body["entries"]]) for body in bodies]
-        self.assertEqual(writes, [(0, ["ship"]), (1, ["$interrupted", "refund"])])
 
 
 class GracefulCancels(Case):
@@ -228,4 +207,4 @@ class GracefulCancels(Case):
         id = self.start(grouped)
         self.suspended(id, "a", "b")
         self.client.cancel(id, grace=WAIT)
-        self.assertIn("was cancelled at 'a'", self.ended(id).error.splitlines()[0])
+        self.assertIn("was cancelled at `a`", self.ended(id).error.splitlines()[0])

@@ -25,13 +25,13 @@ class Divergence(Case):
     def test_handler_that_is_not_strict_gets_a_warning(self):
         task = self.wake_renamed(strict=False)
         self.assertEqual((task.state, self.ran), ("completed", ["charge", "bill"]))
-        warning = "began 'bill' without asking for the recorded 'charge'"
+        warning = "began `bill` without asking for the recorded `charge`"
         self.assertIn(warning, self.journal(task.id)["$diverged"].value.json())
 
     def test_handler_that_never_pauses_fails_before_the_new_step(self):
         task = self.wake_renamed(on_failure="fail")
         self.assertEqual((task.state, task.attempts, self.ran), ("dead-letter", 2, ["charge"]))
-        self.assertRegex(task.error.splitlines()[0], "'bill'.*'charge'.*job.patched")
+        self.assertRegex(task.error.splitlines()[0], "`bill`.*`charge`.*job.patched")
 
     def test_handler_that_ends_early_pauses(self):
         def shortened(job):
@@ -42,7 +42,7 @@ class Divergence(Case):
         self.serve(shortened)
         id = self.submit("shortened")
         self.wake(id, "go")
-        self.assertIn("ended without asking for the recorded 'charge'", self.paused(id).error)
+        self.assertIn("ended without asking for the recorded `charge`", self.paused(id).error)
 
 
 class Answers(Case):
@@ -115,7 +115,7 @@ class Deploys(Case):
 
         return inbox
 
-    def new_worker(self, handler):
+    def next_worker(self, handler):
         worker = cluster.worker(namespace=self.namespace)
         worker.task("inbox")(handler)
         return worker
@@ -123,7 +123,7 @@ class Deploys(Case):
     def check(self, handler):
         """Also asserts that the check runs no step and changes nothing."""
         before = self.client.task(self.task), self.journal(self.task)
-        problems = self.new_worker(handler).check_replay()
+        problems = self.next_worker(handler).check_replay()
         self.assertEqual((self.client.task(self.task), self.journal(self.task)), before)
         self.assertEqual(self.ran, [])
         return problems
@@ -131,7 +131,7 @@ class Deploys(Case):
     def test_check_reports_new_steps_in_the_past(self):
         [problem] = self.check(self.inbox(lambda job: asyncio.sleep(0, True)))
         self.assertEqual((problem.id, problem.capability), (self.task, "inbox"))
-        self.assertRegex(problem.reason, "'mail/0' in its past.*job.patched")
+        self.assertRegex(problem.reason, "`mail/0` in its past.*job.patched")
 
     def test_patched_loop_passes_the_check_and_sends_one_mail(self):
         patched = self.inbox(lambda job: job.patched("mail"))
@@ -162,7 +162,7 @@ class Deploys(Case):
             raise KeyError("customer")
 
         async def check_in_a_loop():
-            return await self.new_worker(broken).check_replay()
+            return await self.next_worker(broken).check_replay()
 
         self.assertEqual(self.check(blocking), [])
         [problem] = asyncio.run(check_in_a_loop())

@@ -6,6 +6,7 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
+from relay import problem
 from test_workflows import WAIT, Case, cluster
 
 from quorate import (
@@ -17,8 +18,7 @@ from quorate import (
     RetryLater,
     StepFailed,
 )
-from quorate._transport import Transport
-from quorate._workflow import causes
+from quorate._link import Platform
 
 
 def setUpModule():
@@ -58,7 +58,7 @@ class Failures(Case):
             def __str__(self):
                 return f"bad key sk-123 of {len(self.key)} bytes"
 
-        async def redact(cause):
+        def redact(platform, cause):
             return cause.replace("sk-123", "[redacted]")
 
         def note(error):
@@ -82,7 +82,7 @@ class Failures(Case):
                 note(error)
             job.signal("go")
 
-        self.enterContext(mock.patch.object(causes, "redact", redact))
+        self.enterContext(mock.patch.object(Platform, "redact", redact))
         for handler in (awaiting, blocking):
             id = self.start(handler)
             self.suspended(id, "go")
@@ -119,18 +119,16 @@ class Failures(Case):
         self.assertEqual(self.result(self.start(pooled)).json(), [1, 1])
 
     def test_full_shard_repeats_no_step(self):
-        refusals, send = [QuorateError("the shard is full", "full", 507)], Transport.json
-
-        async def full(transport, method, path, *args, **options):
-            if method == "POST" and path.endswith("/journal") and refusals:
-                raise refusals.pop()
-            return await send(transport, method, path, *args, **options)
+        refusals = [problem("full", 507, "the shard is full")]
 
         def storing(job):
             return job.step("a", lambda: job.attempt)
 
-        self.enterContext(mock.patch.object(Transport, "json", full))
-        self.assertEqual(self.result(self.start(storing)).json(), 1)
+        self.use_relay()
+        self.relay.rule = lambda request: (
+            refusals.pop() if refusals and b"Write" in request else None
+        )
+        self.assertEqual((self.result(self.start(storing)).json(), refusals), (1, []))
 
     def test_pool_thread_does_not_record_an_escaping_failure(self):
         def pooled(job):
@@ -197,7 +195,7 @@ class Failures(Case):
     def test_bad_use_is_a_permanent_error(self):
         cases = {
             "'a' is used twice": lambda job: [job.step("a", int), job.sleep("a", 1)],
-            "'a' failed: its result cannot be stored": lambda job: job.step("a", object),
+            "`a` failed: its result cannot be stored": lambda job: job.step("a", object),
             "'a' is invalid: the set at": lambda job: job.spawn("a", "shout", set()),
             "does not start with": lambda job: job.step("$a", int),
             "1 to 256 bytes": lambda job: job.signal("a" * 257),
@@ -206,7 +204,7 @@ class Failures(Case):
             "sleep_ms": lambda job: job.sleep("a", 1e10),
             "at least one child": lambda job: job.first([]),
             "this job's children": lambda job: job.all(["a"]),
-            "no completed dependency 'a'": lambda job: job.result("a"),
+            "no completed dependency `a`": lambda job: job.result("a"),
             "`timeout` must be": lambda job: job.step("a", int, timeout="soon"),
             "'a' calls a workflow method": lambda job: job.step("a", job.sleep, "b", 1),
         }

@@ -117,7 +117,7 @@ class NativeTimers(Case):
         if task.state == "completed":
             self.assertEqual(self.result(id).text, "fallback")
         else:
-            self.assertRegex(task.error, "diverged.*'main'.*'fallback'.*native timers")
+            self.assertRegex(task.error, "diverged.*`main`.*`fallback`.*native timers")
 
     def test_step_that_ends_after_its_timer_does_not_take_the_main_path(self):
         def quote():
@@ -146,7 +146,7 @@ class NativeTimers(Case):
         self.released = threading.Event()
         id = self.start(quoting)
         self.wake(id, "go")
-        self.assertRegex(self.paused(id).error, "diverged.*'main'.*'fallback'.*native timers")
+        self.assertRegex(self.paused(id).error, "diverged.*`main`.*`fallback`.*native timers")
         self.assertNotIn("main", self.journal(id))
 
     def test_step_that_its_timer_cancelled_does_not_take_the_main_path(self):

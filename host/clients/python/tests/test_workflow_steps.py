@@ -77,7 +77,7 @@ class Values(Case):
 
     def test_unusable_result_is_not_a_failed_step(self):
         cases = {
-            "'charge' failed: its result cannot be stored": (threading.Lock(), {}),
+            "`charge` failed: its result cannot be stored": (threading.Lock(), {}),
             "'charge' does not fit `returns`.*amount": ({"at": NOON}, {"returns": Receipt}),
         }
 
@@ -94,7 +94,7 @@ class Values(Case):
                 self.ran.clear()
                 task = self.paused(self.submit("charging", message))
                 self.assertEqual((task.attempts, self.ran), (1, ["charge"]))
-                self.assertRegex(task.error, f"^PermanentError: .*{message}")
+                self.assertRegex(task.error, message)
 
     def test_input_that_does_not_parse_fails_once(self):
         def parsing(job):
@@ -256,7 +256,7 @@ class CleanUps(Case):
     def test_failure_before_a_clean_up_says_how_to_retry(self):
         id = self.start_upload(OSError("down"))
         task = self.paused(id)
-        self.assertRegex(task.error.splitlines()[0], "OSError: down .* retry ID --from upload`")
+        self.assertRegex(task.error.splitlines()[0], "OSError: down .* retry t\\w+ --from upload`")
 
         self.client.retry(id, from_step="upload")
         self.assertEqual(self.result(id).text, "uploaded")

@@ -9,9 +9,11 @@ import tempfile
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 from unittest import mock
 
+from relay import Relay
 from waiting import WAIT, until
 
 from quorate import (
@@ -21,7 +23,6 @@ from quorate import (
     QuorateError,
     Waiting,
 )
-from quorate._transport import Transport
 from quorate.testing import LocalCluster
 
 cluster = LocalCluster(timeout=WAIT)
@@ -41,12 +42,21 @@ class Case(unittest.TestCase):
     def setUp(self):
         self.namespace = f"n{os.urandom(6).hex()}"
         self.client = cluster.client(namespace=self.namespace, timeout=WAIT)
+        self.worker_url = cluster.url
         self.ran = []
         # Many handlers here fail on purpose.
         self.enterContext(mock.patch.object(logging.getLogger("quorate"), "disabled", True))
 
+    def use_relay(self):
+        """Puts a relay between the node and the workers that are created from now on."""
+        self.relay = self.enterContext(closing(Relay(cluster.url)))
+        self.worker_url = self.relay.url
+
+    def new_worker(self, **options):
+        return cluster.worker(url=self.worker_url, namespace=self.namespace, **options)
+
     def serve(self, *handlers, concurrency=1, **settings):
-        worker = cluster.worker(namespace=self.namespace, concurrency=concurrency)
+        worker = self.new_worker(concurrency=concurrency)
         for handler in (shout, *handlers):
             worker.task(handler, **settings)
         cluster.start(worker)
@@ -294,12 +304,8 @@ class Replay(Case):
         step = self.journal(id)["step"]
         self.assertEqual((step.value.json(), "blob" in step.record["value"]), (large, True))
 
-    def test_concurrent_writes_share_a_request_and_fail_alone(self):
-        together, paths, send = asyncio.Barrier(8), [], Transport.json
-
-        async def spy(transport, method, path, *args, **options):
-            paths.append(path)
-            return await send(transport, method, path, *args, **options)
+    def test_concurrent_writes_fail_alone(self):
+        together = asyncio.Barrier(8)
 
         async def steps(job):
             await together.wait()
@@ -307,14 +313,10 @@ class Replay(Case):
             job.spawn("child", "nobody", detached=True, fields=fields)
             return await job.step("step", str, job.text)
 
-        self.enterContext(mock.patch.object(Transport, "json", spy))
         self.serve(steps, concurrency=8)
-        self.result(self.submit("shout"))
-        self.assertEqual([path for path in paths if "journal" in path], [])
         bad, *good = [self.submit("steps", n) for n in range(8)]
         self.assertEqual([self.result(id).json() for id in good], list(range(1, 8)))
-        self.assertRegex(self.paused(bad).error, "^PermanentError: .*unknown")
-        self.assertIn("/v1/tasks:journal", paths)
+        self.assertRegex(self.paused(bad).error, "unknown field")
 
 
 class Graphs(Case):

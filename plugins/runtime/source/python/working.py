@@ -3,9 +3,7 @@
 import os
 import sys
 
-from componentize_py_types import Err
-from wit_world.exports.working import Descriptor, Kind, Payload, Payload_Inline, Work
-from wit_world.imports.types import Fault_Internal, Fault_Invalid, Fault_Unavailable
+from wit_world.exports.working import Descriptor, Payload, Payload_Inline, Work
 
 from quorate_sandbox import library, preload, threads, transport
 
@@ -13,8 +11,7 @@ from quorate_sandbox import library, preload, threads, transport
 threads.install()
 library.load(transport.send)
 
-from quorate_sandbox.attempts import Call
-from quorate_sandbox.instance import Instance, Refused
+from quorate_sandbox.instance import Instance
 
 preload.standard_library()
 preload.requirements(os.path.dirname(__file__))
@@ -30,31 +27,6 @@ class Working:
         return Descriptor(name="worker", capabilities=_instances[0].capabilities)
 
     def handle(self, work: Work) -> Payload:
-        instance = _instances[0]
-        try:
-            if work.kind == Kind.TASK:
-                instance.run_task(work.input.value)
-                return Payload_Inline(b"")
-            return Payload_Inline(instance.run_call(_call_of(work)))
-        except Refused as refusal:
-            raise Err(_fault_of(refusal)) from None
-
-
-def _call_of(work: Work) -> Call:
-    is_inline = isinstance(work.input, Payload_Inline)
-    content_type, _, swarm = work.content_type.partition("; quorate-swarm=")
-    return Call(
-        id=work.id,
-        attempt=work.attempt,
-        capability=work.capability,
-        content_type=content_type,
-        input=work.input.value if is_inline else {"blob": work.input.value[0]},
-        trace=work.trace,
-        swarm=swarm or None,
-    )
-
-
-def _fault_of(refusal: Refused) -> object:
-    if refusal.delay is not None:
-        return Fault_Unavailable(round(refusal.delay * 1000))
-    return (Fault_Internal if refusal.retry else Fault_Invalid)(str(refusal))
+        """The jobs come from the core, and so does this work."""
+        _instances[0].serve()
+        return Payload_Inline(b"")

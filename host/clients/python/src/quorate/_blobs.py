@@ -4,14 +4,18 @@ from typing import Any
 
 from ._client import AsyncClient
 from ._errors import QuorateError
+from ._retry_later import RetryLater
 from ._transport import OUTAGE_STATUSES
 from ._values import from_inline
-from ._workflow.link import BlobUnavailable
 
 # Answers that a blob is unavailable before its task is deferred. The first node may be cut off.
 _OUTAGE_TRIES = 2
 # The seconds of the deferral: about the time that a server takes to restart.
 _OUTAGE_DELAY = 5.0
+
+
+class BlobUnavailable(RetryLater):
+    """No reachable server has a blob that the task needs."""
 
 
 async def fetch_or_defer(client: AsyncClient, sha256: str) -> bytes:

@@ -56,7 +56,7 @@ def resolve(
         bearer = bearer or _from_context(context, saved, "token", parse_token)
         tls = tls or _from_context(context, saved, "ca", ca_parser())
     namespace = namespace or os.environ.get("QUORATE_NAMESPACE") or "default"
-    return Config(urls, bearer or Credential(None), tls or Credential(None), namespace)
+    return Config(urls, bearer or Credential(None, {}), tls or Credential(None, {}), namespace)
 
 
 def _given_token(token: str | None, file: str | os.PathLike[str] | None) -> Credential[str] | None:
@@ -65,7 +65,8 @@ def _given_token(token: str | None, file: str | os.PathLike[str] | None) -> Cred
         file = os.environ.get("QUORATE_TOKEN_FILE")
 
     if token:
-        return Credential(parse_token(token))
+        bearer = parse_token(token)
+        return Credential(bearer, {"text": bearer or None})
     return Credential.from_file("token", file, parse_token_file) if file else None
 
 
@@ -98,7 +99,13 @@ def _from_context(
                 return parse(latest[field])
         raise QuorateError(f"{file} no longer describes this cluster", "config")
 
-    return Credential(parse(context[field]), partial(read, saved) if saved else None)
+    value = parse(context[field])
+    origin: dict[str, object] = {"text": value if isinstance(value, str) else context[field]}
+    if not saved:
+        return Credential(value, origin)
+
+    origin["context"] = {"file": str(saved), "field": field, "urls": context.get("urls", [])}
+    return Credential(value, origin, partial(read, saved))
 
 
 def _addresses(context: dict[str, Any]) -> list[str]:

@@ -27,10 +27,18 @@ class Credential(Generic[T]):
     """A value and its source. It has no lock, so that threads and forked processes can share it."""
 
     def __init__(
-        self, value: T | None, read: Callable[[], T] | None = None, file: Path | None = None
+        self,
+        value: T | None,
+        origin: dict[str, object],
+        read: Callable[[], T] | None = None,
+        file: Path | None = None,
     ) -> None:
-        """`read` is called after a refusal. A `file` is also read ahead of one, and waited for."""
+        """`read` is called after a refusal. A `file` is also read ahead of one, and waited for.
+
+        `origin` lets a worker's core do the same: it has the `text`, and any `file` or `context`.
+        """
         self.value = value
+        self.origin = origin
         self._read = read
         self._file = file
         self._read_at = time.monotonic()
@@ -42,9 +50,14 @@ class Credential(Generic[T]):
         # Links stay unresolved, because a mounted secret is replaced by swapping one.
         file = Path(path).expanduser().absolute()
 
+        origin: dict[str, object] = {}
+
         def read() -> T:
             try:
-                return parse(file.read_text("utf-8-sig"))
+                text = file.read_text("utf-8-sig")
+                value = parse(text)
+                origin["text"] = value if isinstance(value, str) else text
+                return value
             except UnicodeDecodeError:
                 cause = "the file is not UTF-8; save it in that encoding"
             except (OSError, ValueError, QuorateError) as error:
@@ -53,7 +66,10 @@ class Credential(Generic[T]):
 
         value = read()
         # A pipe can be read only once.
-        return cls(value, read, file) if file.is_file() else cls(value)
+        if not file.is_file():
+            return cls(value, origin)
+        origin["file"] = str(file)
+        return cls(value, origin, read, file)
 
     def current(self, *, reread: bool = False) -> T | None:
         if self._file and (reread or time.monotonic() - self._read_at >= _FRESH):

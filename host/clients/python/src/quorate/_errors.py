@@ -1,5 +1,6 @@
 """The library's exceptions."""
 
+import asyncio
 import json
 from functools import cached_property
 from typing import Any, Self
@@ -92,24 +93,11 @@ class PermanentError(Exception):
     _ends_run: bool | None = None
     # Whether it says that the task's input does not decode.
     _is_about_input = False
-    # Whether it pauses a run that no other failure would pause.
-    _pauses_run = False
-    # Whether an effect is unrecorded, so that only an operator may resume the paused run.
-    _until_retry = False
 
     @classmethod
     def _of_input(cls, message: str) -> Self:
         error = cls(message)
         error._is_about_input = True
-        return error
-
-    @classmethod
-    def _after_effect(cls, message: str, task: str) -> Self:
-        error = cls(
-            f"{message}; its effect may have happened, so it runs again only after"
-            f" `quorate task retry {task}`"
-        )
-        error._until_retry = True
         return error
 
 
@@ -125,22 +113,13 @@ class StepFailed(Exception):
         super().__init__(name, message)
         self.name = name
         self.message = message
-        self._original: BaseException | None = None
-        self._is_recorded = False
-        # The original or its copy. Unlike `__cause__`, no `raise ... from` replaces it.
+        # The function's error or its copy. Unlike `__cause__`, no `raise ... from` replaces it.
         self._cause: BaseException | None = None
 
     @classmethod
-    def _of(cls, name: str, message: str, original: BaseException) -> Self:
+    def _of(cls, name: str, message: str, cause: BaseException | None) -> Self:
         error = cls(name, message)
-        error.__cause__ = error._cause = error._original = original
-        return error
-
-    @classmethod
-    def _recorded(cls, name: str, message: str, copy: Exception | None) -> Self:
-        error = cls(name, message)
-        error.__cause__ = error._cause = copy
-        error._is_recorded = True
+        error.__cause__ = error._cause = cause
         return error
 
     def __str__(self) -> str:
@@ -186,6 +165,10 @@ class Cancelled(BaseException):
         super().__init__(*args)
         self.events: list[Any] = []
         self.in_doubt: list[str] = []
+
+
+class AttemptEnded(asyncio.CancelledError):
+    """Unwinds a handler whose task has suspended, is being deferred, or has lost its lease."""
 
 
 _CLASSES = {

@@ -2,177 +2,308 @@
 
 import asyncio
 import inspect
-from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
+import itertools
+import threading
+import time
+from collections.abc import AsyncGenerator, Coroutine, Generator, Mapping
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, aclosing, closing
-from dataclasses import replace
-from typing import Any, Protocol
+from dataclasses import dataclass
+from types import AsyncGeneratorType, GeneratorType
+from typing import Any, Literal
 
-from . import _handover, _loops, _trace
-from ._failure import Failure
+from . import _failure, _loops, _trace
 from ._job import Handler, Job
-from ._values import encode, encode_part
-from ._workflow.dual import perform
+from ._layer import Layer, to_command
+from ._link import Json
+from ._values import encode, encode_part, without_none
+from ._workflow import dual
+from ._workflow.run import Run
 
-# The result, a failure, or `None` after a generator, whose result is what it has written.
-Outcome = bytes | Failure | None
-# Takes a part of the output. If it returns a future, the generator waits for that.
-Write = Callable[[bytes], Future[None] | None]
-# Runs a coroutine to its end, for a thread that has no event loop.
-Await = Callable[[Coroutine[Any, Any, object]], object]
+OnFailure = Literal["fail", "pause"]
+# The result, which follows any output of a generator, or the handler's error.
+Outcome = bytes | BaseException
 
-
-class Execution(Protocol):
-    """A started handler. `ended` resolves once it has stopped, also after a cancellation."""
-
-    ended: Future[Outcome]
-
-    def cancel(self) -> None: ...
+# After this much output, a generator waits until the core takes more.
+_SPACE_BYTES = 256 << 10
 
 
-Executor = Callable[[Job, Write], Execution]
+@dataclass(frozen=True)
+class Served:
+    """A handler with its options."""
 
-# Stands for the value of a generator that has ended.
-_WRITTEN = object()
-
-
-def run_blocking(handler: Handler, job: Job, write: Write, wait_for: Await) -> Outcome:
-    try:
-        with _span(job):
-            _enter(job)
-            value = handler(job)
-            if inspect.isawaitable(value) or inspect.isasyncgen(value):
-                value = wait_for(_resolve(value, job, write))
-            outcome: Outcome = _finish(value, job, write)
-    except BaseException as error:  # noqa: BLE001 - any ending fails only the attempt
-        outcome = Failure.of(error)
-    final: Outcome = perform(_leave(job, outcome))
-    return final
+    handler: Handler
+    is_async: bool
+    is_strict: bool
+    step_retries: int
+    on_failure: OnFailure | None
 
 
-async def _run_async(handler: Handler, job: Job, write: Write) -> Outcome:
-    try:
-        with _span(job):
-            value = await _resolve(handler(job), job, write)
-            if inspect.isgenerator(value):
-                outcome: Outcome = await asyncio.to_thread(_finish, value, job, write)
+def core_settings(served: Mapping[str, Served], version: str | None) -> Json:
+    handlers = {
+        name: without_none(is_lenient=not one.is_strict, on_failure=one.on_failure)
+        for name, one in served.items()
+    }
+    return {"handlers": handlers, "version": version}
+
+
+class Execution:
+    """One job. An `async` handler runs on the layer's loop, and any other on a thread of its own."""
+
+    def __init__(self, served: Mapping[str, Served], layer: Layer, start: Json) -> None:
+        self._layer = layer
+        self._served = served[start["capability"]]
+        self._number: int = start["job"]
+        self._requests = itertools.count(1)
+        self._run: Run | None = None
+        if "token" in start:
+            self._run = Run(layer, start, self._requests, self._served.step_retries)
+
+        self._task: asyncio.Task[Any] | None = None
+        # A task that is cancelled before its start runs none of its code, and would report no end.
+        self._is_cancellable = False
+        self._is_stopped = False
+        self._on_stop: threading.Event | None = None
+        self._has_returned = False
+        self._unpaced_bytes = 0
+        # The request for space on which a generator waits.
+        self._space: tuple[int, Future[None]] | None = None
+
+    def job_of(self, start: Json, data: bytes) -> Job:
+        return Job(
+            data,
+            start["id"],
+            start["capability"],
+            start["content_type"],
+            start["attempt"],
+            start.get("traceparent"),
+            start.get("token"),
+            start.get("labels", {}),
+            start.get("swarm"),
+            self,
+            self._run,
+            start.get("fairness_key"),
+        )
+
+    def begin(self, start: Json, input: bytes) -> None:
+        job = self.job_of(start, input)
+        if self._served.is_async:
+            self._spawn(self._run_async(job))
+        else:
+            self._layer.context.copy().run(self._start_thread, job)
+
+    # The core's side.
+
+    def on_news(self, news: Json, data: bytes) -> None:
+        if news["type"] == "stop":
+            self._stop()
+        elif self._space and self._space[0] == news.get("request"):
+            self._release_generator()
+        elif self._run:
+            self._run.on_news(news, data)
+
+    @property
+    def awaits_core(self) -> bool:
+        """Whether the core can end a wait of the handler without any step ending first."""
+        return bool(self._space or (self._run and self._run.awaits_core))
+
+    def _stop(self) -> None:
+        self._is_stopped = True
+        if self._on_stop:
+            self._on_stop.set()
+        self._release_generator()
+
+        if self._task and self._is_cancellable:
+            dual.cancel(self._task)
+        if self._run:
+            self._run.on_stopped()
+        if self._has_returned:
+            self._end()
+
+    def _release_generator(self) -> None:
+        if space := self._space:
+            self._space = None
+            space[1].set_result(None)
+
+    def _conclude(self, outcome: Outcome) -> None:
+        layer = self._layer
+        run = self._run
+        raised = None
+        if not (isinstance(outcome, bytes) or self._is_stopped):
+            raised = _failure.of_handler(outcome, run.operation_behind(outcome) if run else None)
+
+        with layer.lock:
+            self._task = None
+            self._has_returned = True
+            if run:
+                run.on_returned(has_succeeded=isinstance(outcome, bytes))
+
+            if raised:
+                layer.add(self._number, to_command({"return": {"failure": raised}}))
+            elif isinstance(outcome, bytes):
+                layer.add(self._number, f'{{"return":{{"result":{layer.attach(outcome)}}}}}')
+
+            if run and run.steps.running and not self._is_stopped:
+                run.steps.on_idle = self._end
             else:
-                outcome = _finish(value, job, write)
-    except BaseException as error:  # noqa: BLE001 - any ending fails only the attempt
-        outcome = Failure.of(error)
-    return await _leave(job, outcome)
+                self._end()
+            layer.commit()
 
+    def _end(self) -> None:
+        if self._number in self._layer.jobs:
+            self._layer.end(self._number)
 
-def _enter(job: Job) -> None:
-    if job._run:
-        job._run.enter()
+    # The job's side.
 
+    def is_cancelled(self) -> bool:
+        self._layer.breathe()
+        return self._is_stopped
 
-async def _leave(job: Job, outcome: Outcome) -> Outcome:
-    """Completes a workflow's journal, which has to precede the report of the outcome."""
-    if not (run := job._run):
-        return outcome
-    try:
-        if not job.cancelled:
-            await run.finish(outcome.error if isinstance(outcome, Failure) else None)
-    except BaseException as error:  # noqa: BLE001 - any ending fails only the attempt
-        return Failure.of(error)
-    finally:
-        run.leave()
+    def wait_cancelled(self, timeout: float) -> bool:
+        platform = self._layer.platform
+        with self._layer.lock:
+            on_stop = self._on_stop = self._on_stop or platform.cancel_event()
 
-    if isinstance(outcome, Failure) and run.has_bad_input:
-        return replace(outcome, ends_run=True)
-    return outcome
+        deadline = time.monotonic() + timeout
+        while not self.is_cancelled() and (left := deadline - time.monotonic()) > 0:
+            on_stop.wait(min(left, platform.patience or threading.TIMEOUT_MAX))
+        return self._is_stopped
+
+    def report(self, done_ppm: int, note: str) -> None:
+        with self._layer.lock:
+            if self._run and not self._has_returned:
+                progress = {"progress": {"done_ppm": done_ppm, "note": note}}
+                self._layer.add(self._number, to_command(progress))
+                self._layer.flush()
+
+    def _write(self, part: bytes) -> Future[None] | None:
+        """Adds to the output. If this returns a future, the generator waits for that."""
+        layer = self._layer
+        has_space = None
+        with layer.lock:
+            if self._is_stopped or not part:
+                return None
+            layer.add(self._number, f'{{"output":{layer.attach(part)}}}')
+
+            self._unpaced_bytes += len(part)
+            if self._unpaced_bytes >= _SPACE_BYTES:
+                self._unpaced_bytes = 0
+                has_space = _loops.promise()
+                self._space = next(self._requests), has_space
+                layer.add(self._number, f'{{"await_space":{self._space[0]}}}')
+
+            # The generator may block before it yields again.
+            layer.flush()
+        return has_space
+
+    # The handler.
+
+    def run_blocking(self, job: Job) -> None:
+        outcome: Outcome
+        try:
+            with _span(job):
+                if self._run:
+                    self._run.enter()
+                value = self._served.handler(job)
+                if inspect.isawaitable(value) or isinstance(value, AsyncGeneratorType):
+                    value = self._wait_for(self._resolve(value))
+                outcome = self._finish(value)
+        except BaseException as error:  # noqa: BLE001 - any ending fails only the attempt
+            outcome = error
+
+        if self._run:
+            outcome = dual.perform(self._run.finish(outcome))
+        self._conclude(outcome)
+
+    async def _run_async(self, job: Job) -> None:
+        outcome: Outcome
+        try:
+            self._allow_cancel()
+            with _span(job):
+                value = await self._resolve(self._served.handler(job))
+                if isinstance(value, GeneratorType):
+                    outcome = await asyncio.to_thread(self._finish, value)
+                else:
+                    outcome = encode(value)[0]
+        except BaseException as error:  # noqa: BLE001 - any ending fails only the attempt
+            outcome = error
+
+        if self._run:
+            outcome = await self._run.finish(outcome)
+        self._conclude(outcome)
+
+    def _allow_cancel(self) -> None:
+        self._is_cancellable = True
+        if self._is_stopped:
+            raise asyncio.CancelledError
+
+    async def _resolve(self, value: Any) -> object:
+        if self._run:
+            self._run.enter()
+        if not isinstance(value, AsyncGeneratorType):
+            value = await value
+        if isinstance(value, AsyncGeneratorType):
+            return await self._drain_async(value)
+        return value
+
+    def _finish(self, value: object) -> bytes:
+        return self._drain(value) if isinstance(value, GeneratorType) else encode(value)[0]
+
+    def _drain(self, parts: Generator[object, Any, object]) -> bytes:
+        with closing(parts):
+            while not self._is_stopped:
+                try:
+                    part = next(parts)
+                except StopIteration as end:
+                    self._write(encode_part(end.value))
+                    break
+                if has_space := self._write(encode_part(part)):
+                    has_space.result()
+        return b""
+
+    async def _drain_async(self, parts: AsyncGenerator[object, Any]) -> bytes:
+        async with aclosing(parts):
+            async for part in parts:
+                if self._is_stopped:
+                    break
+                has_space = self._write(encode_part(part))
+                # A generator that never awaits must not keep the loop from other handlers.
+                await (dual.result(has_space) if has_space else asyncio.sleep(0))
+        return b""
+
+    def _start_thread(self, job: Job) -> None:
+        try:
+            self._layer.platform.start_thread(lambda: self.run_blocking(job))
+        except RuntimeError as error:  # the system has no further thread
+            self._conclude(error)
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        loop = self._layer.loop
+        assert loop
+        if loop is dual.running_loop():
+            self._task = loop.create_task(work, context=self._layer.context.copy())
+        else:
+            _loops.post(loop, lambda: self._spawn(work))
+
+    def _wait_for(self, work: Coroutine[Any, Any, object]) -> object:
+        """Runs a coroutine to its end, for a thread that has no event loop."""
+        if not (loop := self._layer.loop):
+            return _loops.run(work)
+
+        async def contained() -> tuple[object, BaseException | None]:
+            try:
+                self._task = asyncio.current_task()
+                with closing(work):
+                    self._allow_cancel()
+                    return await work, None
+            except BaseException as error:  # noqa: BLE001 - raised again on the handler's thread
+                return None, error
+
+        value, error = asyncio.run_coroutine_threadsafe(contained(), loop).result()
+        if error:
+            raise error
+        return value
 
 
 def _span(job: Job) -> AbstractContextManager[None]:
     return _trace.handler_span(job.capability, job.traceparent, job.token is not None)
-
-
-async def _resolve(value: object, job: Job, write: Write) -> object:
-    _enter(job)
-    if inspect.isawaitable(value):
-        value = await value
-    if inspect.isasyncgen(value):
-        await _drain_async(value, job, write)
-        return _WRITTEN
-    return value
-
-
-def _finish(value: object, job: Job, write: Write) -> bytes | None:
-    if inspect.isgenerator(value):
-        _drain(value, job, write)
-        return None
-    return None if value is _WRITTEN else encode(value)[0]
-
-
-def _drain(parts: Generator[object, Any, object], job: Job, write: Write) -> None:
-    with closing(parts):
-        while not job.cancelled:
-            try:
-                part = next(parts)
-            except StopIteration as end:
-                write(encode_part(end.value))
-                return
-            if caught_up := write(encode_part(part)):
-                caught_up.result()
-
-
-async def _drain_async(parts: AsyncGenerator[object, Any], job: Job, write: Write) -> None:
-    async with aclosing(parts):
-        async for part in parts:
-            if job.cancelled:
-                return
-            caught_up = write(encode_part(part))
-            # A generator that never awaits must not keep the loop from other handlers.
-            await (asyncio.wrap_future(caught_up) if caught_up else asyncio.sleep(0))
-
-
-class InProcess:
-    """Runs an `async` handler on the program's event loop, and any other on a new thread."""
-
-    def __init__(
-        self, handler: Handler, loop: asyncio.AbstractEventLoop, job: Job, write: Write
-    ) -> None:
-        self.ended: Future[Outcome] = _loops.promise()
-        self._loop, self._job = loop, job
-        self._task: asyncio.Task[Any] | None = None
-        if inspect.iscoroutinefunction(handler) or inspect.isasyncgenfunction(handler):
-            self._spawn(_run_async(handler, job, write), self.ended)
-        else:
-            _loops.start_thread(
-                lambda: self.ended.set_result(run_blocking(handler, job, write, self._wait_for))
-            )
-
-    def cancel(self) -> None:
-        self._job._cancelled.set()
-        _loops.post(self._loop, lambda: self._task and self._task.cancel())
-
-    def _spawn(self, work: Coroutine[Any, Any, object], ended: Future[Any]) -> None:
-        """`work` raises nothing, but it may be cancelled before it starts."""
-
-        def settle(task: asyncio.Task[object]) -> None:
-            cancelled = task.cancelled()
-            ended.set_result(Failure.of(asyncio.CancelledError()) if cancelled else task.result())
-
-        def start() -> None:
-            self._task = self._loop.create_task(work)
-            self._task.add_done_callback(settle)
-            if self._job.cancelled:
-                self._task.cancel()
-
-        _handover.call_soon(self._loop, start)
-
-    def _wait_for(self, work: Coroutine[Any, Any, object]) -> object:
-        async def contained() -> object:
-            try:
-                return await work
-            except BaseException as error:  # noqa: BLE001 - raised again on the handler's thread
-                return Failure.of(error)
-
-        ended = _loops.promise()
-        self._spawn(contained(), ended)
-        value = ended.result()
-        if isinstance(value, Failure) and value.error is not None:
-            raise value.error
-        return value

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
-from ._durations import Duration, invalid, number, seconds
+from ._durations import Duration, invalid, limit, number
 from ._errors import PermanentError
 from ._task_fields import SubmitOptions
 from ._typed import Mismatch, decoder
@@ -18,6 +18,7 @@ from ._workflow.results import Child, Handle
 from ._workflow.state import SessionState
 
 if TYPE_CHECKING:
+    from ._execution import Execution
     from ._workflow.run import Run
 
 T = TypeVar("T")
@@ -53,15 +54,9 @@ class Job(Payload):
     token: int | None = None
     labels: dict[str, str] = field(default_factory=dict)
     swarm: str | None = None
-    _cancelled: threading.Event = field(default_factory=threading.Event, repr=False)
-    # Takes parts per million and a note.
-    _report: Callable[[int, str], None] | None = field(default=None, repr=False, compare=False)
+    _execution: "Execution | None" = field(default=None, repr=False, compare=False)
     _run: "Run | None" = field(default=None, repr=False, compare=False)
     _fairness_key: str | None = field(default=None, repr=False)
-    # Takes a task's id, and answers the handler's child process from the worker's poll.
-    _polls_as_cancelling: Callable[[str], bool] | None = field(
-        default=None, repr=False, compare=False
-    )
 
     @property
     def fairness_key(self) -> str | None:
@@ -71,7 +66,7 @@ class Job(Payload):
     @property
     def session(self) -> str | None:
         """For a turn, the name of its session."""
-        turn = self._run.settings.turn if self._run else None
+        turn = self._run.turn if self._run else None
         return turn.session.name if turn else None
 
     @property
@@ -86,7 +81,7 @@ class Job(Payload):
     @property
     def cancelled(self) -> bool:
         """Whether the outcome is no longer wanted. A long blocking handler should check this."""
-        return self._cancelled.is_set()
+        return bool(self._execution and self._execution.is_cancelled())
 
     @property
     def cancelling(self) -> bool:
@@ -114,9 +109,12 @@ class Job(Payload):
 
     def wait_cancelled(self, timeout: Duration | None = None) -> bool:
         """Blocks until the job is cancelled or `timeout` passes. Returns `cancelled`."""
-        if timeout is None:
-            return self._cancelled.wait()
-        return self._cancelled.wait(min(seconds("timeout", timeout), threading.TIMEOUT_MAX))
+        wait = limit("timeout", timeout)
+        if self._execution:
+            return self._execution.wait_cancelled(wait)
+
+        # A test has made this job, and nothing can cancel it.
+        return threading.Event().wait(min(wait, threading.TIMEOUT_MAX))
 
     def progress(self, done: float, note: str = "") -> None:
         """Reports a task's progress: `done` from 0 to 1, and a note of up to 256 bytes.
@@ -128,8 +126,8 @@ class Job(Payload):
             raise invalid("done", "a number from 0 to 1", done)
         if not isinstance(note, str):
             raise invalid("note", "a string", note)
-        if self._report:
-            self._report(round(number(done) * 1_000_000), clip(note, _NOTE_BYTES_MAX))
+        if self._execution:
+            self._execution.report(round(number(done) * 1_000_000), clip(note, _NOTE_BYTES_MAX))
 
     def emit(self, value: object) -> None:
         """Adds a JSON value of up to 64 KiB to the task's events. Returns at once.
@@ -172,7 +170,7 @@ class Job(Payload):
         function runs on a thread of its own, which is then left behind.
         """
         run = self._workflow("step")
-        retries = run.settings.step_retries if retries is _RETRIES else retries
+        retries = run.step_retries if retries is _RETRIES else retries
         options = retries, backoff, timeout, returns, interruptible
         return run.call(partial(arguments.step, name, function, args, *options))
 
@@ -291,7 +289,7 @@ class Starter:
         returns: object = None,
         interruptible: bool = False,
     ) -> Handle:
-        retries = self._run.settings.step_retries if retries is _RETRIES else retries
+        retries = self._run.step_retries if retries is _RETRIES else retries
         options = retries, backoff, timeout, returns, interruptible
         return self._handle(arguments.step(name, function, args, *options))
 

@@ -1,4 +1,4 @@
-"""The worker's two event loops: the handlers' loop, and the loop that talks to the cluster."""
+"""Event loops and threads that no handler can keep from ending."""
 
 import asyncio
 import contextvars
@@ -68,30 +68,6 @@ def promise() -> Future[Any]:
     return future
 
 
-def start_thread(
-    target: Callable[[], object], is_aborted: Callable[[], bool] | None = None
-) -> None:
-    """A step's thread has `is_aborted`. The sandbox replaces this function, and ends such a thread."""
+def start_thread(target: Callable[[], object]) -> None:
     # Unlike an executor's thread, a daemon thread lets the process exit after the drain timeout.
     threading.Thread(target=contextvars.copy_context().run, args=(target,), daemon=True).start()
-
-
-async def on_new_thread(
-    main: Callable[[], Coroutine[Any, Any, None]], interrupt: Callable[[], None]
-) -> None:
-    """Runs `main` in a loop of its own. A cancellation calls `interrupt`, and awaits the end."""
-    ended = promise()
-
-    def target() -> None:
-        try:
-            ended.set_result(run(main()))
-        except BaseException as error:  # noqa: BLE001 - the waiter raises it
-            ended.set_exception(error)
-
-    start_thread(target)
-    try:
-        await asyncio.wrap_future(ended)
-    except asyncio.CancelledError:
-        interrupt()
-        await asyncio.wrap_future(ended)
-        raise

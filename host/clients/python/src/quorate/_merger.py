@@ -23,8 +23,6 @@ BATCH_ITEMS_MAX = 512
 BATCH_BYTES = 768 << 10
 # The most seconds for which a slow request holds up the queue behind it.
 _QUEUE_WAIT = 0.05
-# Seconds for which the first item of a live route waits for those that the same tick has woken.
-_GATHER_WAIT = 0.001
 # One item may cause these, also at a proxy, so repeating the whole batch would not help.
 ITEM_FAULTS = (400, 403, 413)
 
@@ -42,20 +40,12 @@ class BatchRoute(Generic[T]):
     path: str
     name: str
     parse_outcome: Callable[[Any], T | QuorateError]
-    fields: Json = field(default_factory=dict)
     query: Json = field(default_factory=dict)
-    # An item's field of this name moves to a second list of the request.
-    side_list: str | None = None
-    # The list of outcomes, if it has another name.
-    answers: str | None = None
-    # Whether the items are periodic reports, which come in bursts and belong to no trace.
-    is_live: bool = False
 
 
 @dataclass(eq=False)
 class _Waiter(Generic[T]):
     item: bytes
-    side_item: bytes
     deadline: float
     # `None` tells the caller to send its own request.
     outcome: asyncio.Future[T | QuorateError | None]
@@ -100,17 +90,12 @@ class Merger(Generic[T]):
         retry_until: float = math.inf,
     ) -> T:
         """Sends `single` if no request is in flight, and otherwise queues `item()` for a batch."""
-        is_live = self._route.is_live
         # A request has only one parent span.
-        if not is_live and _trace.is_sampled():
+        if _trace.is_sampled():
             return await single(timeout=timeout)
 
         loop = asyncio.get_running_loop()
-        if is_live and loop not in self._lanes:
-            placeholder = object()
-            self._lanes[loop] = _Lane(placeholder)
-            loop.call_later(_GATHER_WAIT, self._ended, loop, placeholder)
-        elif loop not in self._lanes:
+        if loop not in self._lanes:
             self._lanes[loop] = _Lane(single)
             try:
                 return await single(timeout=timeout)
@@ -133,18 +118,14 @@ class Merger(Generic[T]):
     def _enqueue(
         self, loop: asyncio.AbstractEventLoop, fields: Json, deadline: float, retry_until: float
     ) -> _Waiter[T]:
-        side_item = b""
-        if (side_list := self._route.side_list) and side_list in fields:
-            fields = dict(fields)
-            side_item = json.dumps(fields.pop(side_list)).encode()
         item = json.dumps(fields).encode()
-        size = len(item) + len(side_item)
+        size = len(item)
 
         lane = self._lanes[loop]
         if lane.queued.size + size > BATCH_BYTES and lane.queued.waiting():
             self._flush(loop)
         batch = lane.queued
-        waiter = _Waiter(item, side_item, deadline, loop.create_future(), batch, retry_until)
+        waiter = _Waiter(item, deadline, loop.create_future(), batch, retry_until)
         batch.waiters[waiter] = None
         batch.size += size
         if len(batch.waiters) >= BATCH_ITEMS_MAX:
@@ -183,19 +164,15 @@ class Merger(Generic[T]):
             sent[:] = batch.waiting()
             if not sent:
                 raise asyncio.CancelledError
-            start = json.dumps(route.fields | {route.name: []}).encode().removesuffix(b"]}")
             items = b",".join(waiter.item for waiter in sent)
-            if side_items := b",".join(waiter.side_item for waiter in sent if waiter.side_item):
-                items += f'],"{route.side_list}":['.encode() + side_items
-            return start + items + b"]}"
+            return b'{"%b":[%b]}' % (route.name.encode(), items)
 
         def parse(data: bytes) -> dict[_Waiter[T], T | QuorateError]:
-            outcomes = map(route.parse_outcome, json.loads(data)[route.answers or route.name])
+            outcomes = map(route.parse_outcome, json.loads(data)[route.name])
             return dict(zip(sent, outcomes, strict=True))
 
         now = asyncio.get_running_loop().time()
-        # A silent node must be left in time for the shortest lease. The other reports are repeated.
-        deadline = (min if route.is_live else max)((one.deadline for one in sent), default=now)
+        deadline = max((one.deadline for one in sent), default=now)
         outcomes: dict[_Waiter[T], T | QuorateError] = {}
         try:
             outcomes = await self._http.fetch(
@@ -236,4 +213,4 @@ async def _outcome(waiter: _Waiter[T]) -> T | QuorateError | None:
         raise
     finally:
         del batch.waiters[waiter]
-        batch.size -= len(waiter.item) + len(waiter.side_item)
+        batch.size -= len(waiter.item)

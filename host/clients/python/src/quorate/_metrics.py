@@ -5,15 +5,14 @@ import inspect
 import logging
 import math
 import re
+import threading
 from collections.abc import Awaitable, Callable, Mapping
 from decimal import Decimal
 from numbers import Real
-from typing import Any
 
 from . import _loops
 from ._durations import invalid
-from ._errors import ConflictError, QuorateError
-from ._transport import Transport
+from ._errors import QuorateError
 
 Metrics = Mapping[str, float | None]
 MetricsCallback = Callable[[], Metrics | Awaitable[Metrics]]
@@ -30,8 +29,6 @@ _STALE_AFTER = 10.0
 _PERIOD = 1.0
 # Seconds between checks for a registration, so that a policy soon has a new worker's metrics.
 _UNREGISTERED_PAUSE = 0.05
-# Seconds for one report. A node dates values by their arrival, so a late one would look fresh.
-_TIMEOUT = 2.0
 
 
 def checked(metrics: object) -> dict[str, float | None]:
@@ -79,14 +76,14 @@ class MetricsSource:
             raise QuorateError(detail, "invalid")
         self._latest = checked(metrics)
 
-    async def read(self, handler_loop: asyncio.AbstractEventLoop) -> Metrics | None:
-        """Runs the callback where a handler would run, so that it cannot hold up the polls."""
+    async def read(self) -> Metrics | None:
+        """Runs a plain callback on a thread, so that it cannot hold up the handlers."""
         if self._callback is None:
             return self._latest
 
         result = await _on_thread(self._callback)
         if inspect.isawaitable(result):
-            result = await _on_loop(result, handler_loop)
+            result = await _contained_await(result)
         return checked(result)
 
 
@@ -114,68 +111,39 @@ async def _on_thread(callback: Callable[[], object]) -> object:
     return await asyncio.wrap_future(outcome)
 
 
-async def _on_loop(awaitable: Awaitable[object], loop: asyncio.AbstractEventLoop) -> object:
-    outcome = _loops.promise()
-
-    async def run() -> None:
-        try:
-            outcome.set_result(await awaitable)
-        except BaseException as error:  # noqa: BLE001 - the waiter raises it
-            outcome.set_exception(_contained(error))
-
-    running = asyncio.run_coroutine_threadsafe(run(), loop)
+async def _contained_await(awaitable: Awaitable[object]) -> object:
     try:
-        return await asyncio.wrap_future(outcome)
-    finally:
-        running.cancel()
+        return await awaitable
+    except BaseException as error:
+        reporter = asyncio.current_task()
+        if reporter and reporter.cancelling():
+            raise
+        raise _contained(error) from error.__cause__
 
 
-class MetricsReporter:
+async def report(
+    source: MetricsSource, registered: threading.Event, send: Callable[[Metrics], None]
+) -> None:
     """Sends a worker's metrics about once a second. No failure ends it."""
+    # The kinds of failures that have been logged. Each would otherwise repeat every second.
+    logged: set[object] = set()
 
-    def __init__(
-        self, http: Transport, source: MetricsSource, handler_loop: asyncio.AbstractEventLoop
-    ) -> None:
-        self._http = http
-        self._source = source
-        self._handler_loop = handler_loop
-        # The kinds of failures that have been logged. Each would otherwise repeat every second.
-        self._logged: set[object] = set()
+    def log_once(kind: object, message: str, error: Exception | None = None) -> None:
+        if kind not in logged:
+            logged.add(kind)
+            log.warning("%s; repeats are not logged", message, exc_info=error)
 
-    async def run(self, registration: Callable[[], Mapping[str, Any] | None]) -> None:
-        while True:
-            while not registration():
-                await asyncio.sleep(_UNREGISTERED_PAUSE)
+    while not registered.is_set():
+        await asyncio.sleep(_UNREGISTERED_PAUSE)
 
-            metrics = await self._collect()
-            # The worker may have registered again while the callback ran.
-            if metrics is not None and (agent := registration()):
-                await self._send(agent, metrics)
-            await asyncio.sleep(_PERIOD)
-
-    async def _collect(self) -> Metrics | None:
-        slow = f"the metrics callback has not returned for {_STALE_AFTER:g} s"
-        overdue = asyncio.get_running_loop().call_later(_STALE_AFTER, self._log_once, "slow", slow)
+    slow = f"the metrics callback has not returned for {_STALE_AFTER:g} s"
+    while True:
+        overdue = asyncio.get_running_loop().call_later(_STALE_AFTER, log_once, "slow", slow)
         try:
-            return await self._source.read(self._handler_loop)
+            if (metrics := await source.read()) is not None:
+                send(metrics)
         except Exception as error:  # noqa: BLE001 - the callback is the application's code
-            self._log_once(type(error), "the metrics callback failed", error)
-            return None
+            log_once(type(error), "the metrics callback failed", error)
         finally:
             overdue.cancel()
-
-    async def _send(self, agent: Mapping[str, Any], metrics: Metrics) -> None:
-        path = f"/v1/agents/{agent['id']}/metrics"
-        body = {"incarnation": agent["incarnation"], "metrics": metrics}
-        try:
-            await self._http.command("POST", path, body, timeout=_TIMEOUT, repeatable=False)
-        except ConflictError:
-            pass  # the registration has ended, which the poll handles
-        except QuorateError as error:
-            kind = "transient" if error.transient else error.code
-            self._log_once(kind, f"cannot report metrics: {error}")
-
-    def _log_once(self, kind: object, message: str, error: Exception | None = None) -> None:
-        if kind not in self._logged:
-            self._logged.add(kind)
-            log.warning("%s; repeats are not logged", message, exc_info=error)
+        await asyncio.sleep(_PERIOD)

@@ -1,118 +1,178 @@
-"""Runs a handler in a child process, and relays its progress, output and outcome."""
+"""Runs a handler in a child process, which exchanges the core's own messages through the worker."""
 
-import asyncio
+import json
 import os
+import queue
 import signal
 import socket
 import threading
+from collections import deque
 from collections.abc import Mapping
-from concurrent.futures import Future
 from contextlib import suppress
-from dataclasses import fields, replace
-from functools import cache
 from multiprocessing.connection import Connection, wait
+from typing import Any
 
-from . import _background, _loops, _trace
-from ._cancel_watch import CancelWatch
-from ._client import AsyncClient
-from ._execution import Outcome, Write, run_blocking
-from ._failure import Failure
+from . import _failure, _loops, _trace
+from ._execution import Execution, Served
 from ._fork_server import ForkServer, flush_streams, kill_group
-from ._http_link import HttpLink
-from ._job import Handler, Job
-from ._workflow.engine import Engine
-from ._workflow.journal import Journal
-from ._workflow.run import Run
+from ._layer import Layer, to_command
+from ._link import Json, Platform
 
-# Seconds between a child's questions whether its task is being cancelled. They cause no request.
-_CANCEL_INTERVAL = 0.05
+# Seconds in which the child of a task that has suspended may write its buffers and spans.
+_FLUSH_WAIT = 3.0
+_WITH_DATA = ("outcomes", "interrupted", "value")
+# After any other news, a handler says again that it is quiet.
+_LEAVE_QUIET = ("try", "abort_try", "cancel_try")
 
 
 class InChild:
-    """The worker's end of one job. A thread waits for the child's messages."""
+    """The worker's end of one job. One thread reads the child's commands, and another sends its news."""
 
-    def __init__(self, server: ForkServer, job: Job, write: Write) -> None:
-        self.ended: Future[Outcome] = _loops.promise()
-        self._job, self._write = job, write
+    def __init__(self, server: ForkServer, layer: Layer, start: Json) -> None:
+        self._server = server
+        self._layer = layer
+        self._number: int = start["job"]
         self._pid: int | None = None
-        self._lifeline, theirs = socket.socketpair()
-        _loops.start_thread(lambda: self.ended.set_result(self._run(server, theirs)))
+        self._lifeline: socket.socket | None = None
+        # The core answers only what the child has asked for, which bounds this. `None` ends it.
+        self._news: queue.SimpleQueue[tuple[str, bytes] | None] = queue.SimpleQueue()
+        self._is_over = threading.Event()
 
-    def cancel(self) -> None:
+        # The batches that the child has got and has seen, and the number of its latest answer.
+        self._sent = 0
+        self._seen = 0
+        self._latest_answer = 0
+        self._tries: set[int] = set()
+        self._has_returned = False
+
+    def begin(self, start: Json, input: bytes) -> None:
+        self._forward(start | {"input": [0, len(input)]}, input)
+        try:
+            lifeline, theirs = socket.socketpair()
+            self._lifeline = lifeline
+            _loops.start_thread(lambda: self._run(lifeline, theirs))
+        except (OSError, RuntimeError) as error:  # the system has no further file or thread
+            self._end(error)
+
+    def on_news(self, news: Json, data: bytes) -> None:
+        kind = news["type"]
+        if kind == "try":
+            self._tries.add(news["step"])
+        elif kind == "abort_try":
+            self._tries.discard(news["step"])
+
+        self._forward(news, data if kind in _WITH_DATA else b"")
+        if kind == "stop":
+            self._has_returned = True
+            self._news.put(None)
+            if news.get("is_cancelled"):
+                self._kill()
+
+    def _forward(self, news: Json, data: bytes) -> None:
+        self._sent += 1
+        if news["type"] not in _LEAVE_QUIET:
+            self._latest_answer = self._sent
+        self._news.put((json.dumps([news]), data))
+
+    def _kill(self) -> None:
+        assert self._lifeline
         with suppress(OSError):
             self._lifeline.shutdown(socket.SHUT_WR)
 
-    def _run(self, server: ForkServer, their_lifeline: socket.socket) -> Outcome:
-        outcome: Outcome
-        with self._lifeline:
+    def _run(self, lifeline: socket.socket, their_lifeline: socket.socket) -> None:
+        error: BaseException | None = None
+        with lifeline:
             try:
-                ours, theirs = socket.socketpair()
-                ours.setblocking(True)
-                with Connection(ours.detach()) as channel:
-                    server.fork(theirs, their_lifeline)
-                    outcome = self._relay(channel)
+                with their_lifeline:
+                    self._serve(lifeline, their_lifeline)
             except (EOFError, ConnectionError):
-                return _crash(self._exit_code())
-            except Exception as error:  # noqa: BLE001 - any error fails only the attempt
-                outcome = Failure.of(error)
-            finally:
-                their_lifeline.close()
-            self.cancel()
-            self._exit_code()
-            return outcome
+                error = _crash(self._exit_code(lifeline))
+            except Exception as other:  # noqa: BLE001 - any error fails only the attempt
+                error = other
 
-    def _relay(self, channel: Connection) -> Outcome:
-        job = self._job
-        self._pid = channel.recv()
-        facts = {one.name: getattr(job, one.name) for one in fields(job) if one.name[0] != "_"}
-        channel.send((facts | {"_fairness_key": job.fairness_key}, job._run and job._run.settings))
-        # A process that has left the child's group may keep the channel open after a crash.
-        while channel in wait([channel, self._lifeline]) or channel.poll():
-            match channel.recv():
-                case "progress", (done_ppm, note) if job._report:
-                    job._report(done_ppm, note)
-                case "output", part:
-                    if caught_up := self._write(part):
-                        caught_up.result()
-                case "flush", _ if job._run:
-                    job._run.flush_reports()
-                    channel.send(None)
-                case "step", seconds if job._run:
-                    job._run.gate.on_step(seconds)
-                case "step-failed", (step, failure) if job._run:
-                    job._run.gate.on_step_failed(step, failure)
-                case "waiting", is_waiting if job._run:
-                    job._run.gate.on_result_waiting(is_waiting)
-                case "suspending", is_suspending if job._run:
-                    job._run.gate.on_suspending(is_suspending)
-                case "gate", _ if job._run:
-                    channel.send(job._run.gate.is_closed())
-                case "cancelling", _ if job._polls_as_cancelling:
-                    channel.send(job._polls_as_cancelling(job.id))
-                case "effects", effects if job._run:
-                    job._run.effects = effects
-                case "replayable", _ if job._run:
-                    job._run.is_replayable = True
-                case "begun", _ if job._run:
-                    job._run.has_begun = True
-                case "released", _ if job._run:
-                    job._run.release()
-                case "outcome", (bytes() | Failure() | None) as outcome:
-                    return outcome
+            self._is_over.set()
+            self._news.put(None)
+            self._kill()
+            self._exit_code(lifeline)
+        self._end(error)
+
+    def _serve(self, lifeline: socket.socket, their_lifeline: socket.socket) -> None:
+        ours, theirs = socket.socketpair()
+        ours.setblocking(True)
+        with Connection(ours.detach()) as channel:
+            self._server.fork(theirs, their_lifeline)
+            self._pid = channel.recv()
+            writer = Connection(os.dup(channel.fileno()))
+            _loops.start_thread(lambda: self._write_news(writer))
+
+            # A process that has left the child's group may keep the channel open after a crash.
+            while channel in wait([channel, lifeline]) or channel.poll():
+                if self._relay(*channel.recv()):
+                    return
         raise EOFError
 
-    def _exit_code(self) -> int | None:
+    def _write_news(self, channel: Connection) -> None:
+        with channel, suppress(OSError):
+            while batch := self._news.get():
+                channel.send(batch)
+
+        if not self._is_over.wait(_FLUSH_WAIT):
+            self._kill()
+
+    def _relay(self, messages: str, data: bytes) -> bool:
+        """Returns whether the job has ended. Its slot is free only once the child is gone."""
+        commands = [command for _job, command in json.loads(messages)]
+
+        with self._layer.lock:
+            # The worker's own `seen` has to come first, and no news may come in between.
+            self._layer.send_buffered()
+            relayed = [[self._number, one] for one in commands if self._is_for_core(one)]
+            self._layer.link.send(to_command(relayed), data)
+            self._layer.flush()
+        return "end" in commands
+
+    def _is_for_core(self, command: Any) -> bool:
+        match command:
+            case "seen":
+                self._seen += 1
+                return False
+            case "quiet":
+                return self._seen >= self._latest_answer
+            case {"end_try": {"step": step}}:
+                self._tries.discard(step)
+            case {"return": _}:
+                self._has_returned = True
+        return bool(command != "end")
+
+    def _end(self, error: BaseException | None) -> None:
+        layer = self._layer
+        with layer.lock:
+            if error:
+                failure = {"failure": _failure.of_crash(error)}
+                for step in self._tries:
+                    ending = {"end_try": {"step": step, "outcome": failure}}
+                    layer.add(self._number, to_command(ending))
+                if not self._has_returned:
+                    layer.add(self._number, to_command({"return": failure}))
+
+            layer.end(self._number)
+            layer.flush()
+
+    def _exit_code(self, lifeline: socket.socket) -> int | None:
         """Waits until the child is gone."""
-        self._lifeline.setblocking(True)
+        lifeline.setblocking(True)
         try:
-            return int(self._lifeline.recv(16))
+            return int(lifeline.recv(16))
         except (OSError, ValueError):
-            if self._pid:  # the server has died, and can no longer do this
+            # The server has died, and can no longer do this.
+            if self._pid:
                 kill_group(self._pid)
             return None
+        finally:
+            self._pid = None
 
 
-def _crash(code: int | None) -> Failure:
+def _crash(code: int | None) -> ChildProcessError:
     if code is None:
         how = "could not start, or its fork server was killed"
     elif code >= 0:
@@ -120,108 +180,64 @@ def _crash(code: int | None) -> Failure:
     else:
         names = {one.value: one.name for one in signal.Signals}
         how = f"was killed by {names.get(-code, f'signal {-code}')}"
-    return Failure.of(ChildProcessError(f"the handler's process {how}"))
+    return ChildProcessError(f"the handler's process {how}")
 
 
-class _Parent:
-    """The worker as any thread of the child sees it. This is also the child's `Gate`."""
+class _Child:
+    """The child's `Link`, and its only `Receiver`. It has no loop for handlers, so each command leaves at once."""
 
-    def __init__(self, channel: Connection) -> None:
+    def __init__(self, served: Mapping[str, Served], channel: Connection) -> None:
+        self._served = served
         self._channel = channel
-        self._sending = threading.Lock()
-        self._asking = threading.Lock()
+        self._pid = os.getpid()
+        self._news: deque[tuple[str, bytes]] = deque()
+        self._layer = Layer(self, Platform(), None, lambda _layer, _start: self)
 
-    def send(self, kind: str, content: object) -> None:
-        with self._sending:
-            self._channel.send((kind, content))
+    def run(self) -> None:
+        """Runs the job's handler on the main thread."""
+        self._channel.send(self._pid)
+        self._news.append(self._channel.recv())
+        self._layer.flush()
 
-    def ask(self, kind: str) -> object:
-        with self._asking:
-            self.send(kind, None)
-            return self._channel.recv()
+        reader = threading.Thread(target=self._read_news, daemon=True)
+        reader.start()
+        self._execution.run_blocking(self._job)
+        # The steps that still run are recorded, and then the worker kills this process.
+        if os.getpid() == self._pid:
+            reader.join()
 
-    def on_step(self, seconds: float) -> None:
-        self.send("step", seconds)
+    def send(self, messages: str, data: bytes) -> None:
+        if os.getpid() != self._pid:  # a fork that has returned from the handler too
+            return
 
-    def on_step_failed(self, step: str, failure: Failure) -> None:
-        self.send("step-failed", (step, replace(failure, error=None)))
+        if not self._layer.jobs:
+            flush_streams()
+            _trace.flush()
+        with suppress(OSError):  # the worker has gone
+            self._channel.send((messages, data))
 
-    def on_result_waiting(self, is_waiting: bool) -> None:
-        self.send("waiting", is_waiting)
+    def receive(self) -> tuple[str, bytes] | None:
+        return self._news.popleft() if self._news else None
 
-    def on_suspending(self, is_suspending: bool) -> None:
-        self.send("suspending", is_suspending)
+    def begin(self, start: Json, input: bytes) -> None:
+        self._number = start["job"]
+        self._execution = Execution(self._served, self._layer, start)
+        self._job = self._execution.job_of(start, input)
 
-    def is_closed(self) -> bool:
-        return bool(self.ask("gate"))
+    def on_news(self, news: Json, data: bytes) -> None:
+        if news["type"] == "stop":
+            self._layer.end(self._number)
+        else:
+            self._execution.on_news(news, data)
+
+    def _read_news(self) -> None:
+        with suppress(EOFError, OSError):
+            while True:
+                self._news.append(self._channel.recv())
+                self._layer.flush()
 
 
-def run_child(
-    handlers: Mapping[str, Handler], client: AsyncClient, connection: socket.socket
-) -> None:
-    """The child's end: reads one job, and runs its handler on the main thread."""
+def run_child(served: Mapping[str, Served], connection: socket.socket) -> None:
     connection.setblocking(True)
-    channel = Connection(connection.detach())
-    child = os.getpid()
-    parent = _Parent(channel)
-    send = parent.send
-
-    def report(done_ppm: int, note: str) -> None:
-        # A background thread could not send this while the handler holds the GIL.
-        with suppress(OSError):
-            send("progress", (done_ppm, note))
-
-    @cache
-    def engine() -> Engine:
-        # The child uses its journal directly. Only a workflow pays for the connection.
-        # The job shows that the cluster has accepted the worker since the fork.
-        client._http.on_accepted()
-        loop = _background.loop()
-        link = HttpLink(client, loop)
-        link.cancels = CancelWatch(loop, cancelling, _CANCEL_INTERVAL)
-        return Engine(link, loop)
-
-    async def cancelling(tasks: list[str]) -> list[str]:
-        """The worker polls for all of its children together."""
-        return tasks if await asyncio.to_thread(parent.ask, "cancelling") else []
-
-    async def flush_reports() -> None:
-        """The worker answers once the cluster has the progress and output."""
-        await asyncio.to_thread(parent.ask, "flush")
-
-    def release() -> None:
-        """The worker answers by killing this process."""
-        flush_streams()
-        _trace.flush()
-        send("released", None)
-
     with suppress(EOFError, ConnectionError):  # the worker has gone
-        channel.send(child)
-        facts, settings = channel.recv()
-        if facts["token"] is not None:
-            journal = Journal(
-                facts["id"],
-                facts["token"],
-                engine,
-                release,
-                flush_reports,
-                settings.entries,
-                settings.deferrals,
-            )
-            run = Run(journal, settings, parent)
-            facts |= {"_report": report, "_run": run}
-        job = Job(**facts)
-        handler = handlers[job.capability]
-        outcome = run_blocking(handler, job, lambda part: send("output", part), _loops.run)
-        flush_streams()
-        _trace.flush()
-        if os.getpid() == child:  # not a fork that has returned from the handler too
-            if job._run and job._run.effects:
-                send("effects", job._run.effects)
-            if job._run and job._run.is_replayable:
-                send("replayable", None)
-            if job._run and job._run.has_begun:
-                send("begun", None)
-            send(
-                "outcome", replace(outcome, error=None) if isinstance(outcome, Failure) else outcome
-            )
+        _Child(served, Connection(connection.detach())).run()

@@ -1,25 +1,24 @@
 """Replays the waiting and paused runs against a worker's handlers, without any step or write."""
 
 import asyncio
+import itertools
 from collections.abc import Mapping
-from contextlib import AsyncExitStack, aclosing, closing, suppress
-from dataclasses import dataclass, replace
+from concurrent.futures import Future
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
-from . import _trace
-from ._client import AsyncClient
+from . import _loops
 from ._errors import NotFoundError
-from ._execution import InProcess
-from ._failure import Failure
-from ._http_link import HttpLink
-from ._job import Handler, Job
-from ._turn import SessionId, Turn
+from ._execution import Execution, Served, core_settings
+from ._layer import to_command
+from ._link import Json
+from ._native import NativeCore
 from ._values import Task
-from ._workflow import event_notes
-from ._workflow.engine import Engine
-from ._workflow.journal import Journal
-from ._workflow.run import Run
-from ._workflow.scheduler import Replayed
-from ._workflow.settings import Settings
+from ._workflow import dual
+
+if TYPE_CHECKING:
+    from ._client import AsyncClient
 
 # The runs that are replayed at a time.
 _RUNS_MAX = 16
@@ -38,107 +37,84 @@ class ReplayProblem:
 
 
 async def check(
-    client: AsyncClient,
-    handlers: Mapping[str, Handler],
-    settings: Mapping[str, Settings],
-    timeout: float,
+    client: "AsyncClient", served: Mapping[str, Served], version: str, timeout: float
 ) -> list[ReplayProblem]:
-    loop = asyncio.get_running_loop()
-    async with client, AsyncExitStack() as stack:
-        link = await stack.enter_async_context(aclosing(HttpLink(client, loop)))
-        engine = stack.enter_context(closing(Engine(link, loop)))
+    async with client:
+        runs = await _waiting_runs(client, served)
+        checker = _Checker(client, served, version, timeout)
 
-        runs: dict[str, tuple[Task, str]] = {}
-        for state in ("queued", "retrying"):
-            for capability in handlers:
-                async for task in client.tasks(state=state, capability=capability):
-                    wanted = task.record["spec"]["capabilities"]
-                    if task.attempts and task.workflow and task.workflow.entries:
-                        runs[task.id] = task, next(name for name in wanted if name in handlers)
-
-        slots = asyncio.Semaphore(_RUNS_MAX)
-
-        async def check_one(task: Task, capability: str) -> ReplayProblem | None:
-            async with slots:
-                reason = await _replay(
-                    client,
-                    engine,
-                    task,
-                    capability,
-                    handlers[capability],
-                    settings[capability],
-                    timeout,
-                )
-            return ReplayProblem(task.id, capability, reason) if reason else None
-
-        found = await asyncio.gather(*(check_one(*run) for run in runs.values()))
-    return [problem for problem in found if problem]
+        with checker.core:
+            checking = asyncio.gather(*(checker.check(*run) for run in runs))
+            exited = asyncio.ensure_future(checker.core.exited())
+            try:
+                either: list[asyncio.Future[Any]] = [checking, exited]
+                await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
+                if exited.done():
+                    exited.result()
+                return [problem for problem in checking.result() if problem]
+            finally:
+                checking.cancel()
+                exited.cancel()
 
 
-async def _replay(
-    client: AsyncClient,
-    engine: Engine,
-    task: Task,
-    capability: str,
-    handler: Handler,
-    settings: Settings,
-    timeout: float,
-) -> str | None:
-    spec = task.record["spec"]
-    turn = None
-    if session := SessionId.of(spec):
-        state = await client.session(session.capability, session.name)._payloads()
-        # If the turn has ended meanwhile, this may not be the state that it read.
-        with suppress(NotFoundError):
-            if (await client.task(task.id)).finished:
-                return None
-        turn = Turn(task.id, session, state)
-
-    # No lease has the token 0, so the cluster would refuse any write.
-    journal = Journal(task.id, 0, lambda: engine, lambda: None)
-    run = Run(journal, replace(settings, is_replay=True, is_check=True, turn=turn))
-    job = Job(
-        await client._load(spec["input"]),
-        id=task.id,
-        capability=capability,
-        content_type=spec["content_type"],
-        attempt=task.attempts + 1,
-        traceparent=_trace.of_task(spec.get("trace", ""), task.id, 0),
-        token=0,
-        labels=spec.get("labels", {}),
-        _fairness_key=spec.get("fairness_key"),
-        _run=run,
-    )
-
-    execution = InProcess(handler, asyncio.get_running_loop(), job, lambda _: None)
-    with closing(run):
-        await asyncio.wait([asyncio.wrap_future(execution.ended)], timeout=timeout)
-        if not execution.ended.done():
-            execution.cancel()
-            return f"the replay did not reach the end of the journal within {timeout:g} s"
-
-    outcome = execution.ended.result()
-    # The task may have been removed meanwhile.
-    with suppress(NotFoundError):
-        if isinstance(outcome, Failure) and not isinstance(outcome.error, Replayed):
-            await client.task(task.id)
-            return str(outcome.error)
-        return await _check_events(client, task, journal, run.event_places)
-    return None
+async def _waiting_runs(
+    client: "AsyncClient", served: Mapping[str, Served]
+) -> list[tuple[Task, str]]:
+    """Returns each run with the capability whose handler it needs."""
+    runs = {}
+    for state, capability in itertools.product(("queued", "retrying"), served):
+        async for task in client.tasks(state=state, capability=capability):
+            wanted = task.record["spec"]["capabilities"]
+            if task.attempts and task.workflow and task.workflow.entries:
+                runs[task.id] = task, next(name for name in wanted if name in served)
+    return list(runs.values())
 
 
-async def _check_events(
-    client: AsyncClient, task: Task, journal: Journal, places: list[int]
-) -> str | None:
-    """Only a suspended run has stored all events that it has emitted."""
-    if not (task.waiting and task.run):
+class _Checker:
+    def __init__(
+        self, client: "AsyncClient", served: Mapping[str, Served], version: str, timeout: float
+    ) -> None:
+        self._client = client
+        self._timeout_ms = round(min(max(timeout, 0) * 1000, 2**53))
+        self._slots = asyncio.Semaphore(_RUNS_MAX)
+        self._requests = itertools.count(1)
+        self._verdicts: dict[int, Future[Json]] = {}
+
+        settings = core_settings(served, version)
+        create = partial(Execution, served)
+        self.core = NativeCore(client._http.config, settings, create, self._on_checked)
+
+    async def check(self, task: Task, capability: str) -> ReplayProblem | None:
+        async with self._slots:
+            reason = await self._replay(task)
+        return ReplayProblem(task.id, capability, reason) if reason else None
+
+    def _on_checked(self, news: Json) -> None:
+        self._verdicts.pop(news["request"]).set_result(news)
+
+    async def _replay(self, task: Task) -> str | None:
+        layer = self.core.layer
+        request = next(self._requests)
+        verdict = self._verdicts[request] = _loops.promise()
+        check = {"request": request, "task": task.record, "timeout_ms": self._timeout_ms}
+        with layer.lock:
+            layer.add(0, to_command({"check": check}))
+            layer.commit()
+
+        news = await dual.result(verdict)
+        if "mismatch" in news and await self._is_confirmed(task, news):
+            return str(news["mismatch"])
         return None
 
-    stored = task.run.stored_outside_steps
-    noted = event_notes.parse(journal.entries.values(), stored)
-    if not (mismatch := event_notes.mismatch(places, stored, noted or None, task.run.version)):
-        return None
+    async def _is_confirmed(self, task: Task, verdict: Json) -> bool:
+        """The task may have been removed or ended during its replay, or have woken up and emitted more."""
+        try:
+            now = await self._client.task(task.id)
+        except NotFoundError:
+            return False
 
-    # If the run has woken meanwhile, the replay may have gone further than `task` shows.
-    now = await client.task(task.id)
-    return mismatch if now.waiting and now.attempts == task.attempts else None
+        # The state that a turn has read is gone with its end.
+        if now.finished and now.session:
+            return False
+        has_woken = not now.waiting or now.attempts != task.attempts
+        return not (verdict.get("is_about_events") and has_woken)

@@ -21,10 +21,3 @@ class RetryLater(Exception):
 
     def __str__(self) -> str:
         return f"retry in {self.delay:g} s" + (f": {self.reason}" if self.reason else "")
-
-
-class HandedOver(RetryLater):
-    """A draining worker leaves the rest of a workflow to another one."""
-
-    def __init__(self) -> None:
-        super().__init__(0, "the worker is draining")

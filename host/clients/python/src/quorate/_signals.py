@@ -6,6 +6,7 @@ With asyncio's handlers, a child survives `Process.terminate` and passes the sig
 import asyncio
 import os
 import signal
+import sys
 import threading
 import time
 from collections.abc import AsyncIterator, Callable
@@ -89,8 +90,10 @@ class _Replaced:
         self._loop_handle = getattr(loop, "_signal_handlers", {}).get(number)
         # uvloop has no way at all. Its handler stays, and gets each signal from the wakeup fd.
         self._stays = getattr(self._handler, "__self__", None) is loop
+        # The loops of Windows handle no signals.
+        self._uses_loop = not self._stays and sys.platform != "win32"
 
-        if self._stays:
+        if not self._uses_loop:
             signal.signal(number, lambda *_: loop.call_soon_threadsafe(receive, number))
         else:
             loop.add_signal_handler(number, receive, number)
@@ -98,7 +101,7 @@ class _Replaced:
     def restore(self) -> None:
         if handle := self._loop_handle:
             self._loop.add_signal_handler(self._number, handle._callback, *handle._args)
-        elif not self._stays:
+        elif self._uses_loop:
             self._loop.remove_signal_handler(self._number)
         signal.signal(self._number, self._handler or signal.SIG_DFL)
 

@@ -124,7 +124,7 @@ class Transport:
     def __init__(self, config: Config, timeout: float) -> None:
         self.namespace = config.namespace
         self.timeout = timeout
-        self._config = config
+        self.config = config
         self._preferred = 0
         self._avoided_until: dict[int, float] = {}
         self._leader = LeaderHint(config)
@@ -138,11 +138,6 @@ class Transport:
             await session.close()
 
     @property
-    def target(self) -> object:
-        """Equal for the clients of one cluster and namespace."""
-        return frozenset(self._config.urls), self.namespace
-
-    @property
     def preferred(self) -> int:
         """The node that the next request tries first."""
         return self._preferred
@@ -150,13 +145,7 @@ class Transport:
     def leave(self, node: int) -> None:
         """Prefers the next node, unless another request has already left this one."""
         if self._preferred == node:
-            self._preferred = (node + 1) % len(self._config.urls)
-
-    def start_anywhere(self) -> None:
-        """Spreads workers with the same URLs over the nodes. Of two, the second is a fallback."""
-        if len(self._config.urls) > 2:
-            # A program may have seeded `random`, with the same number in each replica.
-            self._preferred = random.SystemRandom().randrange(len(self._config.urls))
+            self._preferred = (node + 1) % len(self.config.urls)
 
     def _leave_if_draining(self, node: int, response: aiohttp.ClientResponse) -> None:
         if response.headers.get("quorate-draining") != "1":
@@ -167,14 +156,14 @@ class Transport:
         self._avoided_until[node] = now + _AVOID_PERIOD
         self._leader.forget(node, now)
         if self._preferred == node:
-            others = [*range(node + 1, len(self._config.urls)), *range(node)]
+            others = [*range(node + 1, len(self.config.urls)), *range(node)]
             usable = (one for one in others if now >= self._avoided_until.get(one, now))
             self._preferred = next(usable, node)
 
     def on_accepted(self) -> None:
         """Notes that the credentials work. From now on, a refusal waits for new files."""
-        self._config.token.on_accepted()
-        self._config.tls.on_accepted()
+        self.config.token.on_accepted()
+        self.config.tls.on_accepted()
 
     async def json(
         self, method: str, path: str, parse: Callable[[Any], T], body: object = None, **options: Any
@@ -219,16 +208,6 @@ class Transport:
             return parsed(response.status, data or b"null", json.loads)
 
         return await self._send(method, path, _encode(body), read, **options)
-
-    async def post(
-        self,
-        path: str,
-        body: Callable[[], object],
-        read: Callable[[int, aiohttp.ClientResponse], Awaitable[T]],
-        **options: Any,
-    ) -> T:
-        """Expects a response that `read` accepts, which also gets the node. Each try calls `body`."""
-        return await self._send("POST", path, lambda: json.dumps(body()).encode(), read, **options)
 
     async def call(self, path: str, data: bytes, **options: Any) -> bytes:
         """Expects an agent's reply."""
@@ -277,7 +256,6 @@ class Transport:
         pauses_max: float = math.inf,
         call: bool = False,
         repeatable: bool = True,
-        retries_busy: bool = True,
         to_leader: bool = False,
         final: Container[int | None] = (),
         outages_max: int | None = None,
@@ -317,7 +295,7 @@ class Transport:
             left = max(deadline - time.monotonic(), 0.001)
             body = data() if callable(data) else data
             # A silent node is abandoned early. Each round through the nodes waits longer.
-            factor = 2 ** min(failures // len(self._config.urls), 5)
+            factor = 2 ** min(failures // len(self.config.urls), 5)
             if call:
                 query, limit = {**(query or {}), "deadline_ms": max(int(left * 1000), 1)}, left + 2
             else:
@@ -353,7 +331,6 @@ class Transport:
             except QuorateError as answer:
                 self._check_token(used, answer)
                 is_final = not answer.transient or answer.status in final
-                is_final |= answer.kind == "busy" and answer.status == 429 and not retries_busy
                 if is_final or ((call or wait) and answer.kind == "timeout"):
                     raise
                 error = refusal = answer
@@ -371,7 +348,7 @@ class Transport:
             # A detour to the leader is not part of the round through the nodes.
             failures += not is_detour
             too_large += error.status == 413
-            if too_large >= _TOO_LARGE_TRIES * len(self._config.urls):
+            if too_large >= _TOO_LARGE_TRIES * len(self.config.urls):
                 raise error
             pause = 0 if is_detour else self._fail_over(node, failures, error)
             outages += error.status in OUTAGE_STATUSES
@@ -380,12 +357,12 @@ class Transport:
             if not (repeatable or had_no_effect) or time.monotonic() + pause >= deadline:
                 raise reported
             pauses += pause
-            if failures > len(self._config.urls) and pauses > pauses_max:
+            if failures > len(self.config.urls) and pauses > pauses_max:
                 raise reported
 
             # Even a short limit has to get past a node that is silent or slow. A stalled transfer
             # has waited long enough for a slow one.
-            failures_min = len(self._config.urls) + (0 if has_stalled else 1)
+            failures_min = len(self.config.urls) + (0 if has_stalled else 1)
             if failures >= failures_min and time.monotonic() + pause >= retry_until:
                 # To such a caller, `TimedOutError` means that its task exists and goes on.
                 if reported.kind == "timeout":
@@ -464,11 +441,11 @@ class Transport:
             await asyncio.sleep(self._fail_over(node, failures, error))
 
     def _credentials(self, *, reread: bool = False) -> _Credentials:
-        return _Credentials(self._config.token.current(reread=reread), self._config.tls.current())
+        return _Credentials(self.config.token.current(reread=reread), self.config.tls.current())
 
     def _check_token(self, used: _Credentials, error: QuorateError) -> None:
         if error.kind == "unauthorized":
-            self._config.token.on_refused(used.token, error)
+            self.config.token.on_refused(used.token, error)
 
     def _headers(self) -> dict[str, str]:
         headers = {"quorate-api-version": _API_VERSION}
@@ -498,7 +475,7 @@ class Transport:
             for name, value in (query or {}).items()
             if value is not None
         }
-        target = self._config.urls[node] + quote(path, safe="/:%?&=+,@")
+        target = self.config.urls[node] + quote(path, safe="/:%?&=+,@")
         if pairs:
             target += ("&" if "?" in path else "?") + urlencode(pairs, True, quote_via=quote)
         url = URL(target, encoded=True)
@@ -517,12 +494,12 @@ class Transport:
     def _network_error(
         self, node: int, used: _Credentials, cause: BaseException, failures: int
     ) -> QuorateError:
-        url = self._config.urls[node]
+        url = self.config.urls[node]
         is_rejected = isinstance(cause, aiohttp.ClientConnectorCertificateError)
-        if is_rejected and failures + 1 >= len(self._config.urls):
+        if is_rejected and failures + 1 >= len(self.config.urls):
             advice = "check the URL, and pass the cluster's `ca.pem` as `ca_cert`"
             error = QuorateError(f"TLS failed with {url}: {cause}; {advice}", "tls")
-            self._config.tls.on_refused(used.tls, error)
+            self.config.tls.on_refused(used.tls, error)
             if not error.transient:
                 raise error from cause
             return error
@@ -532,7 +509,7 @@ class Transport:
 
     def _fail_over(self, node: int, failures: int, error: QuorateError) -> float:
         """Prefers the next node, and returns the pause before trying it."""
-        nodes = len(self._config.urls)
+        nodes = len(self.config.urls)
         self.leave(node)
         self._avoided_until[node] = time.monotonic() + _AVOID_PERIOD
         if failures % nodes:

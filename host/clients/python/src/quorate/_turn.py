@@ -23,8 +23,6 @@ class SessionId:
 class Turn:
     task: str
     session: SessionId
-    # The payloads of the whole state, if they came with the lease.
-    state: dict[str, Any] | None
 
 
 # Whether the caller is part of a task's handler.

@@ -1,6 +1,6 @@
 """The worker's public face: its settings, its handlers and its signals."""
 
-import asyncio
+import inspect
 import os
 import secrets
 import socket
@@ -8,30 +8,25 @@ import threading
 import unicodedata
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
-from dataclasses import replace
 from functools import partial
-from typing import Any, Literal, TypeVar, overload
+from typing import Any, TypeVar, overload
 
-from . import _code_version, _loops, _reloads, _signals
-from ._client import AsyncClient
+from . import _code_version, _config, _loops, _native, _reloads, _signals
 from ._durations import Duration, invalid, limit, seconds
 from ._errors import QuorateError
-from ._execution import Executor, InProcess
-from ._fork_server import ForkServer
+from ._execution import Execution, OnFailure, Served, core_settings
 from ._job import Handler
+from ._layer import Layer, Receiver
+from ._link import Json
 from ._messages import SessionHandler, task_handler
 from ._metrics import Metrics, MetricsCallback, MetricsSource
-from ._process import InChild, run_child
-from ._replay_check import check
 from ._routing import worker_fields
-from ._runner import Runner
+from ._serving import Service
 from ._values import without_none
 from ._workflow.dual import running_loop
-from ._workflow.settings import Settings
 
 H = TypeVar("H", bound=Handler)
 S = TypeVar("S", bound=SessionHandler)
-OnFailure = Literal["fail", "pause"]
 
 # The API's limit on a version.
 _VERSION_BYTES_MAX = 128
@@ -89,34 +84,31 @@ class Worker:
         self.name = name or _default_name()
         # The process for which the default name was made.
         self._named_in = None if name else os.getpid()
-        self._connect = partial(
-            AsyncClient,
-            url,
-            token=token,
-            token_file=token_file,
-            ca_cert=ca_cert,
-            namespace=namespace,
-        )
+        self._connection: dict[str, Any] = {
+            "url": url,
+            "token": token,
+            "token_file": token_file,
+            "ca_cert": ca_cert,
+            "namespace": namespace,
+        }
         self._registration = without_none(
-            name=self.name,
             slots=concurrency,
             queues=[queues] if isinstance(queues, str) else list(queues),
             swarms=[swarms] if isinstance(swarms, str) else list(swarms),
             calls=calls,
             standby_for=standby_for,
-            **worker_fields(labels, weight),
         )
+        self._profile = worker_fields(labels, weight)
         self._metrics = MetricsSource(metrics)
         self._drain_timeout = limit("drain_timeout", drain_timeout)
-        self._handlers: dict[str, Handler] = {}
+        self._handlers: dict[str, Served] = {}
         # The handlers as the program has written them, without the wrapper of a session's.
         self._functions: dict[str, Callable[..., object]] = {}
-        self._settings: dict[str, Settings] = {}
         self._origin = _reloads.Origin()
         self._isolated: set[str] = set()
         self._registered = threading.Event()
         self._stop_requested = False
-        self._stop_runner: Callable[[], object] | None = None
+        self._service: Service | None = None
         self._drain_left: Callable[[], float] = lambda: 0
 
     @overload
@@ -179,22 +171,16 @@ class Worker:
         if process and not hasattr(os, "fork"):
             raise QuorateError("`process` needs a system that has fork()", "invalid")
 
-        on_failure = on_failure or self._on_failure
-        settings = Settings(
-            is_strict=bool(strict),
-            step_retries=step_retries,
-            pauses=on_failure != "fail",
-            pauses_plain_tasks=on_failure == "pause",
-            # A step that holds the GIL also stops the engine in the child.
-            steps_may_block=bool(process),
-        )
-
         def add(handler: H) -> H:
             name = capability if isinstance(capability, str) else handler.__name__
             if name in self._handlers:
                 raise QuorateError(f"the capability {name!r} already has a handler", "invalid")
-            self._handlers[name] = self._functions[name] = handler
-            self._settings[name] = settings
+
+            is_async = inspect.iscoroutinefunction(handler) or inspect.isasyncgenfunction(handler)
+            self._handlers[name] = Served(
+                handler, is_async, bool(strict), step_retries, on_failure or self._on_failure
+            )
+            self._functions[name] = handler
             if process:
                 self._isolated.add(name)
             return handler
@@ -281,61 +267,77 @@ class Worker:
         # Forks that shared a name would keep replacing each other's registration.
         if self._named_in not in (None, os.getpid()):
             self._named_in = os.getpid()
-            self.name = self._registration["name"] = _default_name()
+            self.name = _default_name()
 
-        version, settings = self._versioned_settings()
-        loop = asyncio.get_running_loop()
+        _native.extension()
+        config = _config.resolve(**self._connection)
+        settings = self._core_settings(config.namespace)
         is_main = threading.current_thread() is threading.main_thread()
+
         async with AsyncExitStack() as stack:
-            client = self._connect()
-            client._http.start_anywhere()
-            executors: dict[str, Executor] = {
-                name: partial(InProcess, handler, loop) for name, handler in self._handlers.items()
-            }
-            if self._isolated:
-                # Forks before the worker has threads or connections of its own.
-                main = partial(run_child, self._handlers, client)
-                server = stack.enter_context(ForkServer(main))
-                executors |= dict.fromkeys(self._isolated, partial(InChild, server))
+            create, stop_children = self._job_factory(stack)
             if handle_signals and is_main:
                 await stack.enter_async_context(_signals.handled_by(self.stop))
-                if self._isolated:
-                    # Once the handlers are restored, another signal would leave the children behind.
-                    stack.push(server)
-            runner = Runner(
-                client,
-                self._registration | {"version": version},
-                executors,
-                settings,
-                self._metrics,
-                self._drain_timeout,
-                loop,
-            )
-            self._stop_runner = runner.stop
-            self._drain_left = runner.drain_left
+                # Once the handlers are restored, another signal would leave the children behind.
+                stack.callback(stop_children)
+
+            service = Service(config, settings, create, self._drain_timeout, self._registered)
+            self._service = service
+            self._drain_left = service.drain_left
             if self._stop_requested:
-                runner.stop()
+                service.stop()
 
             serving = _reloads.Serving(
                 self._origin,
-                client._http.target,
+                (frozenset(config.urls), config.namespace),
                 set(self._handlers),
                 self._origin.variables_of(self),
-                runner.drain,
+                service.give_way,
             )
             stack.enter_context(_reloads.replacing_earlier(serving))
+            has_threads = bool(self._isolated) or not all(
+                one.is_async for one in self._handlers.values()
+            )
             try:
-                # On its own thread, the runner keeps the leases while a handler blocks this loop.
-                await _loops.on_new_thread(partial(runner.run, self._registered.set), runner.abort)
+                await service.run(self._metrics, has_threads=has_threads)
             finally:
-                self._stop_runner, self._stop_requested = None, False
+                self._service = None
+                self._stop_requested = False
                 self._registered.clear()
 
-    def _versioned_settings(self) -> tuple[str, dict[str, Settings]]:
+    def _job_factory(
+        self, stack: AsyncExitStack
+    ) -> tuple[Callable[[Layer, Json], Receiver], Callable[[], None]]:
+        """Returns a function that creates each job, and one that kills any child processes."""
+        in_process = partial(Execution, self._handlers)
+        if not self._isolated:
+            return in_process, lambda: None
+
+        # Not every system has the modules that these need.
+        from ._fork_server import ForkServer
+        from ._process import InChild, run_child
+
+        # Forks before the worker has threads or connections of its own.
+        server = stack.enter_context(ForkServer(partial(run_child, self._handlers)))
+
+        def create(layer: Layer, start: Json) -> Receiver:
+            if start["capability"] in self._isolated:
+                return InChild(server, layer, start)
+            return in_process(layer, start)
+
+        return create, server.__exit__
+
+    def _core_settings(self, namespace: str) -> Json:
+        names = {"namespace": namespace, "name": self.name, "capabilities": list(self._handlers)}
+        service = {"registration": self._registration | names, "profile": self._profile}
+
+        timeout_ms = max(self._drain_timeout, 0) * 1000
+        drain = {"drain_timeout_ms": round(timeout_ms)} if timeout_ms < 2**63 else {}
+        return core_settings(self._handlers, self._code_version()) | {"service": service | drain}
+
+    def _code_version(self) -> str:
         """Only a worker that starts has all of its handlers, and the modules that they need."""
-        version = self._version or _code_version.of_handlers(self._functions.values())
-        settings = {name: replace(its, version=version) for name, its in self._settings.items()}
-        return version, settings
+        return self._version or _code_version.of_handlers(self._functions.values())
 
     def check_replay(self, *, timeout: Duration = 60) -> Any:
         """Replays the waiting and paused runs against this worker's handlers, which need not serve.
@@ -347,15 +349,20 @@ class Worker:
         if not self._handlers:
             raise QuorateError("the worker has no handler; decorate one with `task`", "invalid")
         limit_each = seconds("timeout", timeout)
-        _, settings = self._versioned_settings()
-        checking = check(self._connect(), self._handlers, settings, limit_each)
+
+        # Only a check needs a client, which takes long to import.
+        from ._client import AsyncClient
+        from ._replay_check import check
+
+        client = AsyncClient(**self._connection)
+        checking = check(client, self._handlers, self._code_version(), limit_each)
         return checking if running_loop() else _loops.run(checking)
 
     def stop(self) -> None:
         """Starts the drain, from any thread. A second call cancels the jobs that still run."""
         self._stop_requested = True
-        if stop_runner := self._stop_runner:
-            stop_runner()
+        if service := self._service:
+            service.stop()
 
 
 def _check_version(version: object) -> None:

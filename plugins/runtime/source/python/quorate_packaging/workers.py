@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 from quorate import Worker
-from quorate._runner import failure_fields
 from quorate_sandbox import entry
 
 from .problems import RUN_OUTSIDE, Problem, warn
@@ -51,11 +50,14 @@ def describe(file: Path) -> dict[str, Any]:
     registration = worker._registration
     description = {
         "capabilities": list(worker._handlers),
-        **failure_fields(worker._settings),
+        "pausing": [name for name, it in worker._handlers.items() if it.on_failure == "pause"],
+        # Even an empty list tells the cluster which rules the worker follows.
+        "failing": [name for name, it in worker._handlers.items() if it.on_failure == "fail"],
         "concurrency": registration["slots"],
     }
-    fields = ("queues", "swarms", "labels", "weight")
-    return description | {name: registration[name] for name in fields if name in registration}
+    return (
+        description | {name: registration[name] for name in ("queues", "swarms")} | worker._profile
+    )
 
 
 def _record_options() -> dict[Worker, dict[str, object]]:

@@ -122,16 +122,16 @@ def load(send: Send) -> None:
         },
         "aiohttp.http": {"HttpProcessingError": ClientError},
         "yarl": {"URL": lambda url, encoded: url},
-        # Only `process=True` uses these, and they import native modules that the sandbox lacks.
-        "quorate._fork_server": {"ForkServer": None},
-        "quorate._process": {"InChild": None, "run_child": None},
     }
 
     for name, attributes in members.items():
         sys.modules[name] = ModuleType(name)
         vars(sys.modules[name]).update(attributes)
     try:
-        importlib.import_module("quorate")
+        # The package would load each of its names on first use, when the stand-in is gone.
+        package = importlib.import_module("quorate")
+        for name in package.__all__:
+            getattr(package, name)
     finally:
         for name in members:
             del sys.modules[name]

@@ -17,11 +17,6 @@ class Loop(EventLoop):
     _ready: Any
     _scheduled: list[Any]
 
-    def __init__(self) -> None:
-        super().__init__()
-        # The callbacks of timers that repeat for ever, whether or not any work can go on.
-        self.heartbeats: list[Callable[[], None]] = []
-
     @property
     def has_ready(self) -> bool:
         return bool(self._ready)
@@ -35,8 +30,7 @@ class Loop(EventLoop):
 
     @property
     def has_timers(self) -> bool:
-        live = (timer for timer in self._scheduled if not timer.cancelled())
-        return any(timer._callback not in self.heartbeats for timer in live)
+        return any(not timer.cancelled() for timer in self._scheduled)
 
     def pending(self) -> list[tuple[Waiter, Any]]:
         """The WASI resources that tasks wait for."""

@@ -19,7 +19,7 @@ import math
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Protocol
 
 from quorate_runtime.event_loop import poll
 
@@ -32,7 +32,7 @@ _ITERATIONS_BEFORE_START = 32
 # Seconds between looks at the network while there is other work, since each costs host calls.
 _POLL_INTERVAL = 0.002
 _BREATH_INTERVAL = 0.02
-# Seconds without a timer or request that count as a deadlock. The engine ticks more often.
+# Seconds without a timer or request that count as a deadlock.
 _DEADLOCK_AFTER = 2.5
 # Seconds for which a `threading.Thread` may sit in waits while a buried thread could go on.
 _BURIED_MAX = 10.0
@@ -94,20 +94,33 @@ class Wait:
         return self.is_resource_ready or self.is_met()
 
 
+class Core(Protocol):
+    """The worker's core, as a WASI resource that is ready when it has news."""
+
+    def pump(self) -> None:
+        """Sends the commands, and takes the news."""
+
+    def has_commands(self) -> bool: ...
+
+    def owes_answer(self) -> bool: ...
+
+    def answers_soon(self) -> bool: ...
+
+
 def deadline_in(timeout: float | None) -> float:
     return math.inf if timeout is None else time.monotonic() + timeout
 
 
 class Scheduler:
     def __init__(self) -> None:
-        # The library's loop, whose callbacks never block, and that of the `async` handlers.
+        # The blocking clients' loop, whose callbacks never block, and that of the `async` handlers.
         self.network = SharedLoop()
         self.handlers = SharedLoop()
         self.main_thread = ThreadState(Role.LOOP)
         self.network_thread = ThreadState(Role.LOOP)
         self.current = self.main_thread
-        # The resource of the request that is open for as long as the work runs.
-        self.long_poll: Any = None
+        # Set for as long as there is work.
+        self.core: Core | None = None
 
         self._queue: list[ThreadState] = []
         self._waits: list[Wait] = []
@@ -225,7 +238,8 @@ class Scheduler:
         if wait.awaited is Awaited.TIME:
             return None
         takes_any = wait is self._root or caller.role is Role.HANDLER
-        return self._queue[0] if takes_any or not self._has_requests(wait) else None
+        is_answer_due = bool(self._pending(wait) or (self.core and self.core.answers_soon()))
+        return self._queue[0] if takes_any or not is_answer_due else None
 
     def _call(self, thread: ThreadState) -> None:
         self._queue.remove(thread)
@@ -239,9 +253,6 @@ class Scheduler:
         own = wait.loop.pending() if wait.loop else []
         return [*self.network.pending(), *self.handlers.pending(), *own]
 
-    def _has_requests(self, wait: Wait) -> bool:
-        return any(resource is not self.long_poll for _, resource in self._pending(wait))
-
     def _check_progress(self, wait: Wait, caller: ThreadState, now: float) -> float:
         """Raises if a wait is hopeless. Otherwise returns the time of the next check."""
         if wait.awaited is Awaited.RESPONSE or wait.is_for_node:
@@ -254,17 +265,25 @@ class Scheduler:
                 raise Deadlock(f"this thread has held up another for {_BURIED_MAX:g} s. {_ADVICE}")
 
         has_timers = wait.deadline < math.inf or any(one.has_timers for one in self._free_loops())
-        is_idle = not (has_timers or self._has_requests(wait))
+        is_idle = not (has_timers or self._pending(wait) or (self.core and self.core.owes_answer()))
         wait.idle_since = min(wait.idle_since, now) if is_idle else math.inf
         if now >= wait.idle_since + _DEADLOCK_AFTER:
             raise Deadlock(f"no thread that can run will ever end this wait. {_ADVICE}")
         return now + 1
 
     def _poll(self, wait: Wait, timeout: float) -> None:
+        core = self.core
+        # An `async` handler that blocks keeps its loop from sending these.
+        if core and core.has_commands():
+            core.pump()
+            timeout = 0
+
         pending = self._pending(wait)
         resources = [resource for _, resource in pending]
         if wait.resource is not None:
             resources.append(wait.resource)
+        if core:
+            resources.append(core)
 
         # A task may have closed the response that another waits for.
         ready = [index for index, resource in enumerate(resources) if resource.handle is None]
@@ -275,6 +294,8 @@ class Scheduler:
         for index in ready:
             if index < len(pending):
                 pending[index][0].set_result(None)
+            elif core and resources[index] is core:
+                core.pump()
             else:
                 wait.is_resource_ready = True
 

@@ -1,8 +1,5 @@
-"""The replay engine of workflows. The contract is docs/reference/workflow-protocol.md.
+"""The part of a workflow that is Python's. The worker's core owns the journal and its order.
 
-`run` has the methods of a job, and `scheduler` the order in which they end. `journal` reaches
-the cluster through `link`, which is only an interface. `engine` has what all attempts share. The
-other modules are parts of the scheduler.
-
-Nothing here may import the HTTP client, even indirectly, so that the engine can run in a sandbox.
+`run` has the methods of a job, `branches` the tasks and threads that wait for them, and `steps`
+calls the functions. Nothing here may import the HTTP client, which a worker does not need.
 """

@@ -5,14 +5,17 @@ from typing import Any
 
 from .._durations import DURATION, Duration, invalid, milliseconds
 from .._errors import PermanentError, QuorateError
+from .._layer import to_command
 from .._stored.results import ResultCodec
 from .._task_fields import task_fields
-from .._values import encode, without_none
-from .journal import Addition
+from .._values import encode
 from .operations import Operation, StepPlan
 
 # The API's limit on a name.
 _NAME_BYTES_MAX = 256
+# The core's limits, which no run reaches.
+_RETRIES_MAX = 2**32 - 2
+_MILLISECONDS_MAX = 2**64 - 1
 
 
 def step(
@@ -32,13 +35,19 @@ def step(
             raise invalid("retries", "an integer of at least 0", retries)
         if not isinstance(is_interruptible, bool):
             raise invalid("interruptible", "a bool", is_interruptible)
-        pause = (milliseconds("backoff", backoff) or 0) / 1000
-        timeout_ms = milliseconds("timeout", timeout)
-        limit = None if timeout_ms is None else timeout_ms / 1000
+        backoff_ms = _milliseconds("backoff", backoff) or 0
+        timeout_ms = None if timeout is None else milliseconds("timeout", timeout)
         codec = ResultCodec(name, function, returns)
 
-    plan = StepPlan(function, args, retries, pause, limit, codec, is_interruptible)
-    return Operation(name, "step", plan=plan)
+    options = (
+        f'"retries":{min(retries, _RETRIES_MAX):d},"backoff_ms":{backoff_ms}' if retries else ""
+    )
+    if is_interruptible:
+        options += f'{"," if options else ""}"is_interruptible":true'
+
+    limit = None if timeout_ms is None else timeout_ms / 1000
+    plan = StepPlan(function, args, limit, codec, is_interruptible)
+    return Operation(name, "step", f'{{"step":{{{options}}}}}', plan=plan)
 
 
 def child(
@@ -51,42 +60,53 @@ def child(
     with _Permanent("child", name):
         data, content_type = encode(input)
         task = {"content_type": content_type} | task_fields(capability, options)
-    fields = {"child": task, "detached": bool(detached)}
-    return Operation(name, "child", Addition(name, "child", fields, data))
+        entry = _before_input("child", {"task": task, "is_detached": bool(detached)})
+    return Operation(name, "child", entry, data)
 
 
 def send(
     name: str, capability: str, session: str, message: object, options: Mapping[str, Any]
 ) -> Operation:
-    """The journal has a sent message as a step."""
     with _Permanent("message", name):
         if not (isinstance(session, str) and session):
             raise invalid("session", "a session's name", session)
         data, content_type = encode(message)
         turn = {"content_type": content_type, "session": session} | task_fields(capability, options)
-    return Operation(name, "step", Addition(name, "step", {"send": turn}, data))
+        entry = _before_input("send", {"task": turn})
+    return Operation(name, "send", entry, data)
 
 
 def signal(name: str, timeout: Duration | None) -> Operation:
     with _Permanent("signal", name):
-        fields = without_none(signal=True, timeout_ms=milliseconds("timeout", timeout))
-    return Operation(name, "signal", Addition(name, "signal", fields))
+        timeout_ms = _milliseconds("timeout", timeout)
+    return Operation(name, "signal", to_command({"signal": {"timeout_ms": timeout_ms}}))
 
 
 def sleep(name: str, duration: Duration) -> Operation:
     with _Permanent("sleep", name):
-        if (sleep_ms := milliseconds("duration", duration)) is None:
+        if (sleep_ms := _milliseconds("duration", duration)) is None:
             raise invalid("duration", DURATION, duration)
-    return Operation(name, "sleep", Addition(name, "sleep", {"sleep_ms": sleep_ms}))
+    return Operation(name, "sleep", f'{{"sleep":{sleep_ms}}}')
 
 
 def patch(name: str) -> Operation:
     with _Permanent("patch", name):
-        return Operation(name, "patch")
+        return Operation(name, "patch", '"patch"')
 
 
 def dependency(name: str) -> Operation:
-    return Operation(name, "dependency")
+    if not isinstance(name, str):
+        raise PermanentError(f"the name of a dependency must be a string, not {name!r:.80}")
+    return Operation(name, "dependency", '"dependency"')
+
+
+def _before_input(kind: str, fields: Mapping[str, object]) -> str:
+    return to_command({kind: fields}).removesuffix("}}") + ',"input":'
+
+
+def _milliseconds(option: str, value: Duration | None) -> int | None:
+    converted = milliseconds(option, value)
+    return converted and min(converted, _MILLISECONDS_MAX)
 
 
 class _Permanent:

@@ -1,18 +1,13 @@
 """Records the exception of a failed step, and makes a copy of it for a replay."""
 
 import json
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .._errors import Cancelled, PermanentError
 from .._failure import ends_run
 from .._values import clip
-from . import dual
-
-if TYPE_CHECKING:
-    from .journal import Journal
 
 # With the message, the fields stay below the API's limit of 16 KiB.
 _FIELDS_BYTES_MAX = 8 << 10
@@ -21,21 +16,22 @@ _MESSAGE_BYTES_MAX = 1 << 10
 _BUILT_IN_FIELDS = ("args", "errno", "strerror", "filename")
 # A secret that crosses a later cut of the message must still be whole when the node looks for it.
 _SEARCHED_BYTES_MAX = 16 << 10
+# The core reads numbers of 64 bits, and a limited depth.
+_INTEGERS = range(-(2**63), 2**64)
+_DEPTH_MAX = 100
 
-# Set in a node's sandbox. Returns a description as the journal will have it: without secrets.
-redact: Callable[[str], Awaitable[str]] | None = None
 
-
-def describe(error: BaseException, after: int, message_bytes_max: int = _MESSAGE_BYTES_MAX) -> str:
-    """`after` is the journal's `seq` when the step failed, which orders the failure in a replay."""
+def describe(
+    error: BaseException, message_bytes_max: int = _MESSAGE_BYTES_MAX
+) -> dict[str, object]:
     fields: dict[str, object] = {}
     space = _FIELDS_BYTES_MAX
     for name, value in _fields(error):
         with suppress(TypeError, ValueError, RecursionError):
-            size = len(json.dumps({name: value}, allow_nan=False))
-            if size <= space:
-                fields[name] = value
-                space -= size
+            text = json.dumps({name: value}, allow_nan=False)
+            if len(text) <= space and _is_readable(field := json.loads(text), _DEPTH_MAX):
+                fields |= field
+                space -= len(text)
 
     message = "<str() failed>"
     with suppress(Exception):
@@ -49,17 +45,21 @@ def describe(error: BaseException, after: int, message_bytes_max: int = _MESSAGE
     }
     if isinstance(error, PermanentError | Cancelled):
         facts["ends_run"] = ends_run(error)
-    return json.dumps(facts | {"after": after}, separators=(",", ":"))
+    return facts
 
 
-async def without_secrets(error: BaseException, journal: "Journal") -> BaseException:
+def _is_readable(value: object, depth_max: int) -> bool:
+    if isinstance(value, dict | list):
+        members = value.values() if isinstance(value, dict) else value
+        return depth_max > 0 and all(_is_readable(one, depth_max - 1) for one in members)
+    return not isinstance(value, int) or value in _INTEGERS
+
+
+def without_secrets(error: BaseException, redact: Callable[[str], str | None]) -> BaseException:
     """If an error has a secret, returns the copy that a replay will get."""
-    if redact is None or not isinstance(error, Exception):
+    if not isinstance(error, Exception):
         return error
-
-    described = describe(error, 0, _SEARCHED_BYTES_MAX)
-    redacted = await dual.result(journal.start(partial(redact, described), is_awaited=True))
-    if redacted is None or redacted == described:
+    if (redacted := redact(json.dumps(describe(error, _SEARCHED_BYTES_MAX)))) is None:
         return error
 
     copy = restore(parse(redacted.encode()))

@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine
 from concurrent import futures
 from typing import Any, TypeVar
 
-from .. import _handover
+from .. import _loops
 
 T = TypeVar("T")
 
@@ -43,9 +43,24 @@ def perform(operation: Coroutine[Any, Any, object]) -> Any:
 
 
 async def result(future: futures.Future[T]) -> T:
-    if running_loop() and not future.done():
-        return await _handover.result(future)
+    if (loop := running_loop()) and not future.done():
+        woken = loop.create_future()
+        future.add_done_callback(lambda _: _loops.post(loop, lambda: resolve(woken)))
+        await woken
     return future.result()
+
+
+def resolve(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
+
+
+def cancel(task: asyncio.Task[Any]) -> None:
+    """Any thread may call this."""
+    if task.get_loop() is running_loop():
+        task.cancel()
+    else:
+        _loops.post(task.get_loop(), task.cancel)
 
 
 async def pause(seconds: float, until: futures.Future[Any]) -> None:

@@ -9,8 +9,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 
-from .._errors import PermanentError
-from . import steps
+from .context import current_try
 
 
 @dataclass(eq=False, slots=True)
@@ -44,6 +43,9 @@ class Locks:
             if hold.is_held:
                 return hold.lock
 
+        if not self.holds:
+            return None
+
         # A plain thread inherits nothing, and `wait_for` may take a lock in a task of its own.
         is_plain_thread = _attempt.get() is not self
         for hold in self.holds.copy():
@@ -55,7 +57,7 @@ class Locks:
 @contextmanager
 def holding(lock: str, task: asyncio.Task[object] | None) -> Iterator[None]:
     """Wraps the block of a lock, in the context of its holder."""
-    if steps.current.get():
+    if current_try.get():
         yield
         return
 
@@ -76,13 +78,5 @@ def holding(lock: str, task: asyncio.Task[object] | None) -> Iterator[None]:
 
 def on_lost() -> None:
     """Keeps the calling step, if there is one, from being tried again by itself."""
-    if step := steps.current.get():
-        step[1].has_lost_lock = True
-
-
-def refusal(kind: str, name: str, lock: str) -> PermanentError:
-    return PermanentError(
-        f"the {kind} {name!r} is under the lock {lock!r}, which a wait, a failure or a deploy would"
-        " release while the run keeps what it has read; take the lock inside one step, or use a"
-        " session or an ordered quota"
-    )
+    if step := current_try.get():
+        step.has_lost_lock = True

@@ -1,14 +1,14 @@
 """The handles that workflow methods take, and the values that they return."""
 
-import json
 from collections.abc import Generator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from .._errors import ChildFailed
-from .._values import Payload, from_inline
-from . import dual
-from .operations import Operation
+from .._errors import ChildFailed, PermanentError, StepFailed
+from .._link import Json
+from .._values import Payload
+from . import causes, dual
+from .operations import Operation, part_of
 
 if TYPE_CHECKING:
     from .run import Run
@@ -59,25 +59,42 @@ class Child(Handle):
         return self._run.one(self._operation).__await__()
 
 
-def failure_of(operation: Operation) -> BaseException | None:
-    entry = operation.entry
-    if operation.error is None and "error" in entry:
-        is_permanent = "value" in entry and from_inline(entry["value"]) == b"permanent"
-        return ChildFailed._of(
-            operation.name, entry["task"], entry["error"], is_permanent=is_permanent
-        )
-    return operation.error
+def failure_of(operation: Operation, delivery: Json, data: bytes) -> BaseException:
+    """`data` is that of the delivery's batch."""
+    error = delivery["error"]
+    if delivery["failure"] == "refusal":
+        return PermanentError(error)
+    if delivery["failure"] == "child":
+        is_permanent = delivery.get("is_permanent", False)
+        task = delivery.get("task", "")
+        return ChildFailed._of(operation.name, task, error, is_permanent=is_permanent)
+
+    cause = operation.raised
+    if delivery.get("is_recorded") and not cause:
+        cause = causes.restore(causes.parse(part_of(data, delivery.get("cause")) or b""))
+    return StepFailed._of(operation.name, error, cause)
 
 
-def value_of(operation: Operation, data: bytes) -> Any:
-    if operation.kind == "child":
-        return ChildResult(data, operation.name, operation.entry["task"])
-    if operation.kind == "patch":
-        return json.loads(data)
-    if not operation.plan:
-        is_empty = (
-            operation.is_send or operation.kind == "sleep" or operation.entry.get("timed_out")
-        )
-        return None if is_empty else Payload(data)
+def data_of(operation: Operation, delivery: Json, data: bytes) -> bytes:
+    if "data" not in delivery and operation.result:
+        return operation.result[0]
+    return part_of(data, delivery.get("data")) or b""
 
-    return operation.plan.codec.decode(data, operation.entry.get("types"))
+
+def value_of(operation: Operation, delivery: Json, data: bytes) -> Any:
+    if plan := operation.plan:
+        if "data" not in delivery and operation.result:
+            return plan.codec.decode(*operation.result)
+        return plan.codec.decode(data_of(operation, delivery, data), delivery.get("types"))
+
+    match operation.kind:
+        case "child":
+            return ChildResult(data_of(operation, delivery, data), operation.name, delivery["task"])
+        case "patch":
+            return "data" in delivery
+        case "signal" if "data" not in delivery:
+            return None
+        case "signal" | "dependency":
+            return Payload(data_of(operation, delivery, data))
+        case _:
+            return None

@@ -3,14 +3,13 @@
 import json
 import logging
 import threading
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from .._effects import Append, Changes
-from .._errors import PermanentError, QuorateError
+from .._errors import PermanentError
+from .._link import Json
 from .._stored import companions, shapes
 from .._stored.classes import Known
 from .._stored.conversions import Loss
@@ -18,10 +17,9 @@ from .._stored.packing import Unstorable, new_encoder, pack
 from .._stored.shapes import Shape
 from .._stored.unpacking import Unpacker
 from .._typed import decoder
-from .._values import compact_json, from_inline, is_count, tail
+from .._values import compact_json, is_count, tail
 from . import dual
-from .journal import Journal
-from .link import Json
+from .operations import part_of
 
 if TYPE_CHECKING:
     from .run import Run
@@ -80,64 +78,6 @@ class _Items:
     extends_stored: bool
 
 
-class Snapshot:
-    """All changes of a turn up to one moment."""
-
-    def __init__(
-        self, stored: "StoredState", changes: dict[str, _Value | _Items | None], typed: set[str]
-    ) -> None:
-        self._stored = stored
-        self._changes = changes
-        self._typed = typed
-
-    @property
-    def unread(self) -> list[str]:
-        """The lists whose stored ends `changes` needs, because the digests of new items cover them."""
-        return [
-            key
-            for key, it in self._changes.items()
-            if isinstance(it, _Items) and it.extends_stored and any(it.shapes)
-            if not self._stored.knows(key, companions.CONTEXT_ITEMS)
-        ]
-
-    async def fetch(self) -> None:
-        """Runs on the link's loop."""
-        for key in self.unread:
-            await self._stored.fetch(key, companions.CONTEXT_ITEMS)
-
-    def changes(self) -> Changes:
-        """Returns the changes of the keys and their companions, once nothing is `unread`."""
-        changes: Changes = {}
-        for key, change in self._changes.items():
-            companion = companions.key_of(key)
-            records = self._records(key, change)
-
-            if isinstance(change, _Items) and change.extends_stored:
-                changes[key] = Append(change.data)
-                # An earlier save of this turn may have changed the companion.
-                if key in self._typed:
-                    changes[companion] = Append(compact_json(records))
-            else:
-                changes[key] = change.data if change else None
-                if key in self._typed or not self._stored.lacks(companion):
-                    changes[companion] = compact_json(records) if records else None
-        return changes
-
-    def _records(self, key: str, change: _Value | _Items | None) -> list[companions.Record]:
-        if isinstance(change, _Value) and change.shape:
-            return companions.of_value(json.loads(change.data), change.shape)
-        if not (isinstance(change, _Items) and any(change.shapes)):
-            return []
-
-        before = []
-        if change.extends_stored:
-            # The cluster refuses an append to anything but a list.
-            with suppress(ValueError):
-                stored = json.loads(self._stored.value(key, companions.CONTEXT_ITEMS) or b"[]")
-                before = stored if isinstance(stored, list) else []
-        return companions.of_items(before, json.loads(change.data), change.shapes)
-
-
 class SessionState:
     """Values by key. The changes commit when the turn completes, or else as far as saved.
 
@@ -149,10 +89,15 @@ class SessionState:
     `delete` raise `PermanentError`.
     """
 
-    def __init__(self, _run: "Run", _stored: "StoredState") -> None:
+    def __init__(self, _run: "Run") -> None:
         self._run = _run
-        self._stored = _stored
         self._changes: dict[str, _Value | _List | None] = {}
+        # The keys whose changes the core lacks. It gets them at a save, and at the end.
+        self._unsent: dict[str, None] = {}
+        # The stored ends of lists, which the digests of new typed items cover.
+        self._ends: dict[str, bytes | None] = {}
+        # The keys whose stored values are known to have no companion.
+        self._plain: set[str] = set()
         # The keys to which the turn has given more than plain JSON, even if it has replaced that.
         self._typed: set[str] = set()
         self._classes: Known = {}
@@ -179,7 +124,7 @@ class SessionState:
         _check_size(key, len(packed.data))
 
         with self._lock:
-            self._changes[key] = packed
+            self._change(key, packed)
 
     def append(self, key: str, item: object) -> None:
         """Adds a copy of `item` to a list, without writing the rest again.
@@ -192,13 +137,13 @@ class SessionState:
         with self._lock:
             changed = self._list_of(key)
             changed.add(key, packed.data, [packed.shape])
-            self._changes[key] = changed
+            self._change(key, changed)
 
     def delete(self, key: str) -> None:
         """Removes a key, which need not exist."""
         self._check_change(key)
         with self._lock:
-            self._changes[key] = None
+            self._change(key, None)
 
     def save(self) -> Any:
         """Commits the changes so far, so that they stay even if the turn fails or is stopped.
@@ -214,15 +159,62 @@ class SessionState:
                 f"the step {step.name!r} saves the state, which a replay would skip;"
                 " save it in the handler"
             )
-        await self._run.save(self._snapshot())
+        await self._send_changes(is_ordered=True)
+        await self._run.request([("save", {})], is_ordered=True)
 
-    def _snapshot(self) -> Snapshot:
-        with self._lock:
-            changes = {
-                key: change.copy() if isinstance(change, _List) else change
-                for key, change in self._changes.items()
-            }
-            return Snapshot(self._stored, changes, self._typed.copy())
+    def _change(self, key: str, change: _Value | _List | None) -> None:
+        """Needs the lock."""
+        self._changes[key] = change
+        self._unsent[key] = None
+
+    async def _send_changes(self, *, is_ordered: bool) -> None:
+        while True:
+            with self._lock:
+                if not (unread := [key for key in self._unsent if self._needs_end(key)]):
+                    changes = [one for key in self._unsent for one in self._commands(key)]
+                    self._unsent.clear()
+                    return self._run.change_state(changes)
+
+            parts = [_part(key, companions.CONTEXT_ITEMS) for key in unread]
+            for key, (news, data) in zip(unread, await self._read(parts, is_ordered), strict=True):
+                self._ends[key] = part_of(data, news.get("data"))
+
+    def _needs_end(self, key: str) -> bool:
+        change = self._changes[key]
+        is_typed_append = isinstance(change, _List) and change.extends_stored and any(change.shapes)
+        return is_typed_append and key not in self._ends
+
+    def _commands(self, key: str) -> Iterator[tuple[str, str, bytes | None]]:
+        """Yields the changes of a key and its companion."""
+        change = self._changes[key]
+        whole = change.copy() if isinstance(change, _List) else change
+        records = _records(whole, self._ends.get(key))
+
+        if isinstance(whole, _Items) and whole.extends_stored:
+            yield "set_appended", key, whole.data
+            # An earlier save of this turn may have changed the companion.
+            if key in self._typed:
+                yield "set_appended", companions.key_of(key), compact_json(records)
+        else:
+            yield "set", key, whole.data if whole else None
+            if key in self._typed or key not in self._plain:
+                yield "set", companions.key_of(key), compact_json(records) if records else None
+
+    async def _read(self, parts: list[object], is_ordered: bool) -> list[tuple[Json, bytes]]:
+        """Reads parts of the state as it was before the turn."""
+        asked = [("read", {"part": part, "is_ordered": is_ordered}) for part in parts]
+        return await self._run.request(asked, is_ordered=is_ordered)
+
+    async def _read_stored(self, key: str, last: int | None) -> tuple[bytes | None, bytes | None]:
+        """Returns a value and its companion."""
+        parts = [_part(key, companions.with_context(last)), _part(companions.key_of(key), last)]
+        (value, data), (types, types_data) = await self._read(parts, self._run.is_ordered_caller())
+
+        if "error" in value:
+            raise PermanentError(value["error"])
+        if not ("data" in types or "error" in types):
+            self._plain.add(key)
+        return part_of(data, value.get("data")), part_of(types_data, types.get("data"))
 
     def _pack(self, key: str, value: object) -> _Value:
         try:
@@ -260,17 +252,15 @@ class SessionState:
     def _replace_appended(self, key: str, items: Iterable[object]) -> None:
         """Makes a key's value its stored list and then `items`, whatever the turn did to it before."""
         self._check_change(key)
-        # A concurrent `get` of a replaced key has fetched nothing.
-        assert self._stored.knows(key)
 
         changed = _List(extends_stored=True)
         for item in items:
             packed = self._pack(key, item)
             changed.add(key, packed.data, [packed.shape])
         with self._lock:
-            if self._is_replaced(key) and not self._stored.lacks(companions.key_of(key)):
+            if self._is_replaced(key) and key not in self._plain:
                 self._typed.add(key)
-            self._changes[key] = changed
+            self._change(key, changed)
 
     def _replace_last(self, key: str, item: object) -> None:
         """Appends an item in place of the one that this turn has appended last."""
@@ -300,16 +290,20 @@ class SessionState:
         if not (last is None or is_count(last)):
             raise PermanentError(f"`last` must be an integer of 0 or more, not {last!r:.80}")
 
-        with self._lock:
-            is_known = self._is_replaced(key) or self._stored.knows_typed(key, last)
-        await self._run.read(None if is_known else partial(self._stored.fetch_typed, key, last))
+        stored = None
+        if not self._is_replaced(key):
+            stored = await self._read_stored(key, last)
+        elif self._run.is_ordered_caller():
+            # The order of branches must not depend on which reads need the cluster.
+            await self._run.request([("wait", {"operations": []})], is_ordered=True)
 
         # Another branch may have changed the key during the read.
+        if not (stored or self._is_replaced(key)):
+            stored = await self._read_stored(key, last)
         with self._lock:
             change = self._changes.get(key)
             own = change.copy(last) if isinstance(change, _List) else change
-            is_replaced = self._is_replaced(key)
-            data, companion = (None, None) if is_replaced else self._stored.typed_value(key, last)
+            data, companion = stored if stored and not self._is_replaced(key) else (None, None)
             unpacker = Unpacker(self._classes.copy())
         if data is None and own is None:
             return default
@@ -329,105 +323,34 @@ class SessionState:
         return value
 
     async def _keys(self) -> list[str]:
-        await self._run.read(None if self._stored.is_listed else self._stored.fetch_list)
-        merged = {**self._stored.payloads, **self._changes}
-        keys = (key for key, value in merged.items() if value is not None)
-        return sorted(key for key in keys if not key.startswith(companions.PREFIX))
+        is_ordered = self._run.is_ordered_caller()
+        asked = ("read", {"part": "keys", "is_ordered": is_ordered})
+        [(news, data)] = await self._run.request([asked], is_ordered=is_ordered)
+
+        with self._lock:
+            exists = dict.fromkeys(json.loads(part_of(data, news["data"]) or b""), True)
+            exists |= {key: change is not None for key, change in self._changes.items()}
+        return sorted(
+            key for key in exists if exists[key] and not key.startswith(companions.PREFIX)
+        )
 
 
-class StoredState:
-    """Caches the state, which cannot change during a lease. Fetches run on the link's loop."""
+def _part(key: str, last: int | None) -> object:
+    return {"value": key} if last is None else {"last": [key, last]}
 
-    def __init__(self, journal: Journal, payloads: Json | None, *, reads_tails: bool) -> None:
-        self._journal = journal
-        self._reads_tails = reads_tails
-        self.is_listed = payloads is not None
-        # `None` stands for a key that is known not to exist.
-        self.payloads: dict[str, Json | None] = dict(payloads or {})
-        self._blobs: dict[str, bytes] = {}
-        # The longest end of each list that has been read, after the number of items asked for.
-        self._tails: dict[str, tuple[int, bytes]] = {}
 
-    def knows(self, key: str, last: int | None = None) -> bool:
-        if last is not None and key in self._tails and last <= self._tails[key][0]:
-            return True
-        if payload := self.payloads.get(key):
-            return "blob" not in payload or key in self._blobs
-        return self.is_listed or key in self.payloads
+def _records(change: _Value | _Items | None, stored_end: bytes | None) -> list[companions.Record]:
+    if isinstance(change, _Value) and change.shape:
+        return companions.of_value(json.loads(change.data), change.shape)
+    if not (isinstance(change, _Items) and any(change.shapes)):
+        return []
 
-    def lacks(self, key: str) -> bool:
-        """Whether the key is known not to exist."""
-        return not self.payloads.get(key) and (self.is_listed or key in self.payloads)
-
-    def knows_typed(self, key: str, last: int | None) -> bool:
-        """Like `knows`, for a value together with its types."""
-        companion = companions.key_of(key)
-        if self.lacks(key):
-            return True
-        return self.knows(companion, last) and self.knows(key, self._count(key, last))
-
-    def typed_value(self, key: str, last: int | None) -> tuple[bytes | None, bytes | None]:
-        """Returns a value and its companion."""
-        if self.lacks(key):
-            return None, None
-        return self.value(key, self._count(key, last)), self.value(companions.key_of(key), last)
-
-    async def fetch_typed(self, key: str, last: int | None) -> None:
-        if not self.knows(companion := companions.key_of(key), last):
-            await self.fetch(companion, last)
-        if not self.knows(key, count := self._count(key, last)):
-            await self.fetch(key, count)
-
-    def _count(self, key: str, last: int | None) -> int | None:
-        return last if self.lacks(companions.key_of(key)) else companions.with_context(last)
-
-    def value(self, key: str, last: int | None) -> bytes | None:
-        """With `last`, a list may lack the items before those."""
-        assert self.knows(key, last)
-        if not self.knows(key):
-            return self._tails[key][1]
-        if not (payload := self.payloads.get(key)):
-            return None
-        return self._blobs[key] if "blob" in payload else from_inline(payload)
-
-    async def fetch(self, key: str, last: int | None) -> None:
-        if last is not None and self._reads_tails and await self._fetch_tail(key, last):
-            return
-
-        if not (self.is_listed or key in self.payloads):
-            page = await self._journal.read_state(key=key)
-            self.payloads[key] = page["values"].get(key)
-
-        if not self.knows(key) and (payload := self.payloads[key]):
-            [self._blobs[key]] = await self._journal.values([payload])
-
-    async def _fetch_tail(self, key: str, last: int) -> bool:
-        """Returns false if the cluster refuses, as for a value that is no list."""
-        try:
-            page = await self._journal.read_state(key=key, last=last)
-        except QuorateError as error:
-            if error.status != 400:
-                raise
-            # The handler must get the same error as in an attempt that has the whole value.
-            return False
-
-        if not (payload := page["values"].get(key)):
-            self.payloads[key] = None
-            return True
-
-        [data] = await self._journal.values([payload])
-        # A concurrent read may have fetched more.
-        if not self.knows(key, last):
-            self._tails[key] = last, data
-        return True
-
-    async def fetch_list(self) -> None:
-        cursor = None
-        while not self.is_listed:
-            page = await self._journal.read_state(cursor=cursor)
-            self.payloads.update(page["values"])
-            cursor = page.get("cursor")
-            self.is_listed |= not cursor
+    before = []
+    if change.extends_stored:
+        # The cluster refuses an append to anything but a list.
+        with suppress(ValueError):
+            before = json.loads(stored_end or b"[]")
+    return companions.of_items(before, json.loads(change.data), change.shapes)
 
 
 def _restore(

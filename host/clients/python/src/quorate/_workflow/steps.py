@@ -1,495 +1,301 @@
-"""Runs the functions of steps, with their timeouts and retries, and records their results."""
+"""Calls the functions of steps, with their timeouts. The core decides on retries, and records them."""
 
 import asyncio
 import inspect
-import itertools
 import math
 import threading
 import time
 from collections.abc import Awaitable, Callable
-from concurrent import futures
-from contextvars import ContextVar
-from dataclasses import dataclass, field
+from concurrent.futures import Future
+from dataclasses import dataclass
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
-from .. import _loops
-from .._errors import Cancelled, LockLostError, PermanentError, StepFailed, TimedOutError
-from .._failure import Failure, summarize
+from .. import _failure, _loops
+from .._errors import Cancelled, LockLostError, TimedOutError
+from .._layer import Layer, quoted, to_command
+from .._link import Json
 from .._retry_later import RetryLater
-from .._values import clip
 from . import causes, dual, quiet
-from .events import Emitted, StepTry
-from .failures import note_failure
-from .gate import Gate
-from .history import RETRY, note
-from .journal import RUNNING, Addition, Journal
-from .operations import Operation, State, StepPlan
-from .publisher import Publisher
+from .branches import Branches
+from .context import current_try
+from .operations import Operation, StepPlan
 
-# Seconds up to which the pause doubles, as it does between a task's attempts.
-_BACKOFF_MAX = 30.0
-# A longer pause is a timer in the journal, so that it holds no slot.
-_PAUSE_IN_SLOT_MAX = 1.0
-# As much of an error as a task's record keeps.
-_ERROR_BYTES_MAX = 4096
-# Seconds after which a running step is noted in the journal.
-_NOTICE_AFTER = 1.0
-# Seconds for which a step that no branch waits for any more may still hold up the attempt.
-_ABANDONED_TIMEOUT = 10.0
-# The same after another branch's failure. It is finite because the step may wait for that branch.
-_ABANDONED_FOR_FAILURE_TIMEOUT = 600.0
-
-# The journal and the try of the step whose function is running.
-current: ContextVar[tuple[Journal, StepTry] | None] = ContextVar("quorate_step", default=None)
-
-# Orders the failures that have the same `seq` before them, behind any that are recorded.
-_failures = itertools.count(1 << 32)
-
-
-class Listener(Protocol):
-    """Each method is called under the journal's lock."""
-
-    @property
-    def has_interrupted(self) -> bool: ...
-
-    def settle(self, operation: Operation) -> None: ...
-
-    def back_off(self, operation: Operation, timer: str) -> None: ...
-
-    def renew(self, operation: Operation) -> None: ...
-
-    def on_aborted(self, operation: Operation, events: list[Emitted]) -> None: ...
-
-    def stop(self, error: Exception) -> None: ...
-
-    def on_steps_changed(self) -> None: ...
+_CANCELLED = '"cancelled"'
 
 
 @dataclass(eq=False, slots=True)
-class _Running:
-    # Only a running step refers to the scheduler, so that no reference cycle outlasts an attempt.
-    listener: Listener
-    # The journal's `seq` at the start.
-    began_after: int
-    is_interruptible: bool
-    started: float = field(default_factory=time.monotonic)
+class Try:
+    """One call of a step's function. It is also the `Leash` of its thread."""
+
+    steps: "Steps"
+    operation: Operation
+    plan: StepPlan
+    id: int
     task: asyncio.Task[Any] | None = None
+    # A task that is cancelled before its start runs none of its code, and would report no end.
+    has_started: bool = False
     # A thread cannot be cancelled, so its result is still recorded.
     is_on_thread: bool = False
     is_cancelled: bool = False
-    # Whatever the function of an aborted step still does is ignored.
+    # Whatever the function of an aborted try still does is ignored.
     is_aborted: bool = False
-    # The latest try, unless it has failed.
-    this_try: StepTry | None = None
-    # Whether the latest try has lost a lock, which leaves its effect in doubt.
+    # Whether the function has lost a lock, which leaves its effect in doubt.
     has_lost_lock: bool = False
-    is_noted: bool = False
-    is_recording: bool = False
-    # Whether the write of its result ends the step, so that its task need not wait for that.
-    ends_with_write: bool = False
-    given_up_at: float = math.inf
+    event_bytes: int = 0
+    # By `time.monotonic`, once the function has started.
+    deadline: float = math.inf
+
+    @property
+    def name(self) -> str:
+        return self.operation.name
+
+    @property
+    def timeout(self) -> float | None:
+        return self.plan.timeout
+
+    def is_left_behind(self) -> bool:
+        return self.is_aborted or time.monotonic() >= self.deadline
+
+    def start_clock(self) -> None:
+        if self.plan.timeout is not None:
+            self.deadline = time.monotonic() + self.plan.timeout
+
+    def cancel(self) -> None:
+        if not self.is_cancelled:
+            self.is_cancelled = True
+            if self.task and self.has_started:
+                dual.cancel(self.task)
 
 
 class Steps:
-    """The running steps. All methods but `execute` need the journal's lock."""
+    """The running tries of one attempt. The public methods need the layer's lock."""
 
-    def __init__(self, journal: Journal, publisher: Publisher, gate: Gate) -> None:
-        self._publisher = publisher
-        self._journal = journal
-        self._gate = gate
-        self._running: dict[Operation, _Running] = {}
-        self._interruptible_count = 0
-        self._is_draining = False
+    def __init__(self, layer: Layer, job: int, task: str, branches: Branches) -> None:
+        self._layer = layer
+        self._job = job
+        self._task = task
+        self._branches = branches
+        # By the number of their step.
+        self.running: dict[int | None, Try] = {}
+        # Called once no try runs any more.
+        self.on_idle: Callable[[], None] | None = None
 
-    @property
-    def are_running(self) -> bool:
-        if not self._running:
-            return False
-        now = time.monotonic()
-        return any(now < step.given_up_at for step in self._running.values())
+    def start(self, operation: Operation, id: int) -> None:
+        assert operation.plan
+        this_try = self.running[operation.number] = Try(self, operation, operation.plan, id)
 
-    @property
-    def are_executing(self) -> bool:
-        """Whether a running step has no outcome yet."""
-        now = time.monotonic()
-        return any(now < it.given_up_at and not it.is_recording for it in self._running.values())
-
-    @property
-    def are_recording(self) -> bool:
-        return any(step.is_recording for step in self._running.values())
-
-    def start(self, operation: Operation, listener: Listener) -> None:
-        assert operation.plan and operation.context is not None
-        if not self._running:
-            self._journal.each_tick(partial(self._tick, listener))
-        operation.state = State.RUNNING
-        operation.has_begun = True
-        is_interruptible = operation.plan.is_interruptible and not listener.has_interrupted
-        step = self._running[operation] = _Running(listener, self._journal.seq, is_interruptible)
-        if is_interruptible:
-            self._interruptible_count += 1
-            self._journal.watch_cancel(True)
-
-        context = operation.context.copy()
-        waiter = next(iter(operation.waits), None)
-        if loop := operation.loop:
-            context.run(quiet.owner.set, None)
-
-            def create_task() -> None:
-                step.task = loop.create_task(self._execute(operation, step), context=context)
-
-            if loop is dual.running_loop():
-                create_task()
-            else:
-                _loops.post(loop, create_task)
-        elif (
-            waiter and not waiter.loop and waiter.operations == [operation] and not is_interruptible
-        ):
-            # The function may need the calling thread, as for an SQLite connection.
-            waiter.to_run = operation
-            waiter.wake()
+        if self._branches.has_ended:
+            self._end(this_try, _CANCELLED)
+        elif not (loop := operation.loop):
+            self._start_blocking(this_try)
+        elif loop is dual.running_loop():
+            self._create_task(loop, this_try)
         else:
-            _loops.start_thread(
-                lambda: context.run(dual.perform, self._execute(operation, step)),
-                lambda: step.is_aborted,
-            )
+            _loops.post(loop, partial(self._create_task, loop, this_try))
 
-    def note_running(self, operation: Operation, took_ms: int, *, precedes_steps: bool) -> None:
-        if operation.mark:
-            self._journal.add(operation.mark, precedes_steps=False)
-        running = note(RUNNING + operation.name, True, took_ms=took_ms)
-        self._journal.events.keep_emitted()
-        self._journal.add(running, precedes_steps=precedes_steps)
+    def cancel(self, step: int) -> None:
+        if (this_try := self.running.get(step)) and not this_try.is_on_thread:
+            this_try.cancel()
 
-    def abort_interruptible(self) -> None:
-        """Ends the interruptible steps at once, and keeps the events of their current tries."""
-        for operation, step in list(self._running.items()):
-            if not step.is_interruptible or step.is_recording or step.is_cancelled:
-                continue
-            step.is_aborted = True
-            _cancel(step)
-            self._remove(operation)
-
-            events = []
-            if this_try := step.this_try:
-                self._journal.events.open_tries.discard(this_try)
-                events = this_try.events
-            step.listener.on_aborted(operation, events)
-
-    def _remove(self, operation: Operation) -> None:
-        if self._running.pop(operation).is_interruptible:
-            self._interruptible_count -= 1
-            self._journal.watch_cancel(self._interruptible_count > 0)
-
-    def abandon(self, operation: Operation, *, for_failure: bool) -> None:
-        """The handler has stopped waiting for a step, because of a timer, a race or a failure.
-
-        After a failure, the next attempt would repeat the step, so it gets time to finish.
-        """
-        if not (step := self._running.get(operation)) or step.is_recording:
-            return
-        if not (for_failure or step.is_on_thread):
-            _cancel(step)
-        if not (for_failure and step.is_on_thread):
-            will_repeat = for_failure and not step.listener.has_interrupted
-            timeout = _ABANDONED_FOR_FAILURE_TIMEOUT if will_repeat else _ABANDONED_TIMEOUT
-            step.given_up_at = min(step.given_up_at, time.monotonic() + timeout)
-
-    def give_up_unwanted(self) -> None:
-        """No attempt follows a success, so none needs the results of these steps."""
-        for operation, step in self._running.items():
-            if not (operation.is_wanted or step.is_recording):
-                step.given_up_at = 0
-
-    def drain(self) -> None:
-        """Lets the running tries end, and starts no further one."""
-        self._is_draining = True
+    def abort(self, step: int) -> None:
+        if this_try := self.running.get(step):
+            this_try.is_aborted = True
+            this_try.cancel()
+            self._remove(this_try)
 
     def cancel_all(self) -> None:
-        for step in self._running.values():
-            _cancel(step)
+        self.on_idle = None
+        for this_try in self.running.values():
+            this_try.cancel()
 
-    def _tick(self, listener: Listener) -> bool:
-        now = time.monotonic()
-        has_notes = False
-        for operation, step in self._running.items():
-            self._gate.on_step(now - step.started)
-            if now >= step.given_up_at and not step.is_on_thread:
-                _cancel(step)
-            elif now - step.started >= _NOTICE_AFTER and not (step.is_noted or step.is_recording):
-                self.note_running(operation, _took_ms(step), precedes_steps=False)
-                step.is_noted = has_notes = True
+    def _create_task(self, loop: asyncio.AbstractEventLoop, this_try: Try) -> None:
+        context = this_try.operation.context
+        assert context is not None
+        this_try.task = loop.create_task(self._execute(this_try), context=context.copy())
 
-        if has_notes:
-            self._journal.start(self._journal.flush)
-        listener.on_steps_changed()
-        return bool(self._running)
+    def _start_blocking(self, this_try: Try) -> None:
+        operation = this_try.operation
+        is_interruptible = this_try.plan.is_interruptible and not operation.is_compensation
+        waiter = next(
+            (it for it in self._branches.waits.values() if operation in it.operations), None
+        )
 
-    async def execute(self, operation: Operation) -> None:
-        """Runs a step that `start` has been called for. The outcome goes to the listener."""
-        await self._execute(operation, self._running[operation])
+        if waiter and not waiter.loop and len(waiter.operations) == 1 and not is_interruptible:
+            # The function may need the calling thread, as for an SQLite connection.
+            waiter.to_run = partial(self._execute, this_try)
+            return self._branches.wake(waiter)
 
-    async def _execute(self, operation: Operation, step: _Running) -> None:
+        assert operation.context is not None
+        context = operation.context.copy()
         try:
-            await self._try_until_done(operation, step)
-        except BaseException as error:  # noqa: BLE001 - the handler gets it
-            with self._journal.lock:
-                if step.is_aborted:
-                    return
-                if step.is_cancelled and operation.state is State.RUNNING:
-                    step.listener.renew(operation)
-                else:
-                    self._settle_unrecorded(operation, step, error)
-        finally:
-            if not step.ends_with_write:
-                with self._journal.lock:
-                    self._end(operation, step)
+            self._layer.platform.start_thread(
+                lambda: context.run(dual.perform, self._execute(this_try)), _Abortable(this_try)
+            )
+        except RuntimeError as error:  # the system has no further thread
+            self._end(this_try, to_command({"failure": _failure.of_crash(error)}))
 
-    def _end(self, operation: Operation, step: _Running) -> None:
-        if self._running.get(operation) is step:
-            self._remove(operation)
-        step.listener.on_steps_changed()
+    async def _execute(self, this_try: Try) -> None:
+        this_try.has_started = True
+        outer_try = current_try.set(this_try)
+        if this_try.operation.loop:
+            quiet.owner.set(None)
 
-    async def _try_until_done(self, operation: Operation, step: _Running) -> None:
-        plan = operation.plan
-        assert plan
-        while True:
-            self._journal.check()
-            try:
-                value, this_try = await self._try_once(operation.name, plan, step)
-            except RetryLater as deferral:
-                return self._stop(step, deferral)
-            except (Exception, Cancelled) as raised:  # noqa: BLE001 - the handler gets it as the cause
-                if step.is_aborted:
-                    return None
-                error = await causes.without_secrets(raised, self._journal)
-                self._gate.on_step_failed(operation.name, Failure.of(error))
-
-                cause = summarize(error)
-                with self._journal.lock:
-                    if step.is_aborted:
-                        return None
-                    pause = _pause(plan, operation.tries)
-                    operation.tries += 1
-                    operation.failed_tries += 1
-                    operation.last_error = cause
-                    if step.has_lost_lock or isinstance(error, LockLostError):
-                        reason = f"the step {operation.name!r} lost its lock: {cause}"
-                        return self._stop_after_effect(operation, step, reason)
-
-                    is_final = isinstance(error, PermanentError | Cancelled)
-                    if pause is None or is_final or self._is_draining:
-                        return self._fail(operation, step, error)
-            else:
-                return await self._record(operation, step, value, this_try)
-
-            # A step that backs off is interrupted by a graceful cancel, and gets no further try.
-            backs_off = pause > _PAUSE_IN_SLOT_MAX or self._journal.awaits_interruption
-            is_leaving = backs_off or self._gate.is_closed()
-            if is_leaving and await self._hand_over(operation, step, pause):
-                return None
-            await dual.pause(pause, self._journal.stopped())
-
-    async def _try_once(self, name: str, plan: StepPlan, step: _Running) -> tuple[object, StepTry]:
-        """Calls a step's function and collects its events, which are dropped if it raises."""
-        with self._journal.lock:
-            if step.is_cancelled:
+        outcome: str | tuple[bytes, str | None]
+        try:
+            if this_try.is_cancelled:
                 raise asyncio.CancelledError
-            this_try = step.this_try = self._publisher.begin_try(name)
+            value = await self._call(this_try)
+        except BaseException as error:  # noqa: BLE001 - the core decides what follows
+            outcome = self._failure_of(this_try, error)
+        else:
+            outcome = self._encoded(this_try, value)
+        current_try.reset(outer_try)
 
-        outer = current.set((self._journal, this_try))
-        started = time.monotonic()
-        has_failed = True
+        layer = self._layer
+        with layer.lock:
+            if this_try.is_aborted:
+                return
+            if not isinstance(outcome, str):
+                data, types = this_try.operation.result = outcome
+                typed = "" if types is None else f',"types":{quoted(types)}'
+                outcome = f'{{"result":{{"data":{layer.attach(data)}{typed}}}}}'
+            self._end(this_try, outcome)
+            layer.commit()
+
+    def _encoded(self, this_try: Try, value: object) -> str | tuple[bytes, str | None]:
         try:
-            value = await _call(plan, step)
-            has_failed = False
-            return value, this_try
-        finally:
-            with self._journal.lock:
-                self._publisher.end_try(this_try, has_failed=has_failed)
-                step.has_lost_lock = this_try.has_lost_lock
-                if has_failed:
-                    step.this_try = None
-            current.reset(outer)
-            self._gate.on_step(time.monotonic() - started)
-
-    async def _hand_over(self, operation: Operation, step: _Running, pause: float) -> bool:
-        """Leaves the pause to the cluster. Returns false if the journal had no space for that."""
-        timer = _timer(operation, pause)
-        with self._journal.lock:
-            self._journal.add(timer, precedes_steps=False)
-            note_failure(self._journal, operation)
-        await self._journal.request(self._journal.flush)
-
-        with self._journal.lock:
-            if step.is_aborted:
-                return True
-            if not self._journal.entry(timer.name, "sleep"):
-                return False
-            self._remove(operation)
-            step.listener.back_off(operation, timer.name)
-            return True
-
-    async def _record(
-        self, operation: Operation, step: _Running, value: object, this_try: StepTry
-    ) -> None:
-        assert operation.plan
-        try:
-            data, types = operation.plan.codec.encode(value)
+            return this_try.plan.codec.encode(value)
         except Exception as error:  # noqa: BLE001 - encoding runs the program's own serializers
             # The side effect has happened, so the handler must not take this for a failed step.
-            reason = f"the step {operation.name!r} failed: its result cannot be stored: {error}"
-            return self._stop_after_effect(operation, step, reason)
+            return self._after_effect(f"its result cannot be stored: {error}")
 
-        with self._journal.lock:
-            if step.is_aborted:
-                return None
-            step.is_recording = True
-            step.given_up_at = math.inf
-            if operation.mark:
-                self._journal.add(operation.mark, precedes_steps=False)
-            fields: dict[str, object] = {"took_ms": _took_ms(step)}
-            if types is not None:
-                fields["types"] = types
-            result = Addition(
-                operation.name, "step", fields, data, step.began_after, events=this_try.events
-            )
-            self._journal.add(result, precedes_steps=False)
+    def _failure_of(self, this_try: Try, error: BaseException) -> str:
+        if not isinstance(error, Exception | Cancelled):
+            if this_try.is_cancelled:
+                return _CANCELLED
+            return to_command({"failure": _failure.of_crash(error)})
+        if isinstance(error, RetryLater):
+            return to_command({"failure": _failure.of_step(error)})
 
-            if dual.running_loop():
-                step.ends_with_write = True
-                return self._journal.submit(
-                    self._journal.flush, lambda _: self._end(operation, step), is_awaited=True
-                )
-        await self._journal.request(self._journal.flush)
+        error = causes.without_secrets(error, self._layer.platform.redact)
+        if this_try.has_lost_lock or isinstance(error, LockLostError):
+            return self._after_effect(f"it lost its lock: {_failure.summarize(error)}")
 
-    def _fail(self, operation: Operation, step: _Running, error: BaseException) -> None:
-        message = summarize(error)
-        fields = {"took_ms": _took_ms(step), "error": message}
-        with self._journal.lock:
-            if operation.backoff:
-                # If another attempt follows, this tells it to start the retries over.
-                note_failure(self._journal, operation)
-                self._journal.add(_timer(operation, 0))
-            if operation.state is State.RUNNING:
-                fields["cause"] = causes.describe(error, self._journal.seq)
-                operation.failure = Addition(operation.name, "step", fields, None, step.began_after)
-                failed = StepFailed._of(operation.name, message, error)
-                self._settle_unrecorded(operation, step, failed)
+        if not this_try.is_aborted:
+            this_try.operation.raised = error
+        raised: Json = _failure.of_step(error) | {"cause": causes.describe(error)}
+        return to_command({"failure": raised})
 
-    def _settle_unrecorded(
-        self, operation: Operation, step: _Running, error: BaseException
-    ) -> None:
-        if operation.state is State.RUNNING:
-            operation.error = error
-            operation.position = self._journal.seq, 1, next(_failures)
-            step.listener.settle(operation)
+    def _after_effect(self, reason: str) -> str:
+        summary = (
+            f"{reason}; its effect may have happened, so it runs again only after"
+            f" `quorate task retry {self._task}`"
+        )
+        return to_command({"failure": {"kind": "after_effect", "summary": summary}})
 
-    def _stop_after_effect(self, operation: Operation, step: _Running, reason: str) -> None:
-        with self._journal.lock:
-            if step.is_aborted:
-                return
+    def _end(self, this_try: Try, outcome: str) -> None:
+        step = this_try.operation.number
+        self._layer.add(self._job, f'{{"end_try":{{"step":{step},"outcome":{outcome}}}}}')
+        self._remove(this_try)
 
-            # Without the note, a deploy could rename the step, and a cancel would not doubt it.
-            operation.failed_tries = max(operation.failed_tries, 1)
-            operation.last_error = clip(reason, _ERROR_BYTES_MAX)
-            note_failure(self._journal, operation)
-            step.listener.stop(PermanentError._after_effect(reason, self._journal.task))
+    def _remove(self, this_try: Try) -> None:
+        del self.running[this_try.operation.number]
+        this_try.task = None
 
-    def _stop(self, step: _Running, error: Exception) -> None:
-        with self._journal.lock:
-            if not step.is_aborted:
-                step.listener.stop(error)
+        if not self.running and (on_idle := self.on_idle):
+            self.on_idle = None
+            on_idle()
 
+    async def _call(self, this_try: Try) -> object:
+        """Calls a plain or an `async` function, without blocking an event loop."""
+        plan = this_try.plan
+        loop = dual.running_loop()
+        is_async = inspect.iscoroutinefunction(plan.function)
 
-def _took_ms(step: _Running) -> int:
-    # Rounding up could date the step's start before the result that it followed.
-    return math.floor((time.monotonic() - step.started) * 1000)
+        if is_async and loop and plan.timeout is None:
+            coroutine: Any = plan.function(*plan.args)
+            return await coroutine
+        if is_async or not (loop or plan.timeout is not None):
+            this_try.is_on_thread = not is_async
+            this_try.start_clock()
+            value = plan.function(*plan.args)
+        else:
+            this_try.is_on_thread = True
+            value = await self._on_thread(this_try)
+        if not inspect.isawaitable(value):
+            return value
 
+        if not loop:
+            return _loops.run(_on_own_loop(_within(value, this_try), this_try))
+        this_try.is_on_thread = False
+        return await _within(value, this_try)
 
-def _timer(operation: Operation, pause: float) -> Addition:
-    name = f"{RETRY}{operation.tries - 1}/{operation.name}"
-    return Addition(name, "sleep", {"sleep_ms": round(pause * 1000)})
+    async def _on_thread(self, this_try: Try) -> object:
+        """The timeout counts from the function's start, which other steps may delay in the sandbox."""
+        plan = this_try.plan
+        started: Future[None] = _loops.promise()
+        ended: Future[tuple[object, BaseException | None]] = _loops.promise()
 
+        def target() -> None:
+            this_try.start_clock()
+            started.set_result(None)
 
-def _pause(plan: StepPlan, tries: int) -> float | None:
-    """The pause after a failed try, unless it is the last of its round. Each attempt has a round."""
-    number = tries % (plan.retries + 1)
-    if number == plan.retries:
-        return None
-    return max(plan.backoff, min(plan.backoff * 2.0 ** min(number, 32), _BACKOFF_MAX))
+            outcome: tuple[object, BaseException | None]
+            try:
+                if this_try.is_cancelled:
+                    raise asyncio.CancelledError
+                outcome = plan.function(*plan.args), None
+            except BaseException as error:  # noqa: BLE001 - the caller raises it
+                outcome = None, error
+            is_late = time.monotonic() >= this_try.deadline
+            ended.set_result((None, _timed_out(plan)) if is_late else outcome)
 
+        self._layer.platform.start_thread(target, this_try)
+        if plan.timeout is None:
+            await dual.result(ended)
+        else:
+            await dual.result(started)
+            left = min(this_try.deadline - time.monotonic(), threading.TIMEOUT_MAX)
+            await dual.pause(max(left, 0), ended)
+        if not ended.done():
+            raise _timed_out(plan)
 
-def _cancel(step: _Running) -> None:
-    if not (step.is_cancelled or step.is_recording):
-        step.is_cancelled = True
-        if task := step.task:
-            # Posting lets the task start first. Otherwise `execute` would not run at all.
-            _loops.post(task.get_loop(), task.cancel)
-
-
-async def _call(plan: StepPlan, step: _Running) -> object:
-    """Calls a plain or an `async` function, without blocking an event loop."""
-    deadline = None if plan.timeout is None else time.monotonic() + plan.timeout
-    is_async = inspect.iscoroutinefunction(plan.function)
-    if is_async or not (dual.running_loop() or plan.timeout is not None):
-        step.is_on_thread = not is_async
-        value = plan.function(*plan.args)
-    else:
-        step.is_on_thread = True
-        value = await _on_thread(lambda: plan.function(*plan.args), plan, step)
-    if not inspect.isawaitable(value):
+        value, error = ended.result()
+        if error is not None:
+            raise error
         return value
 
-    if not dual.running_loop():
-        return _loops.run(_on_own_loop(_within(value, deadline, plan), step))
-    step.is_on_thread = False
-    return await _within(value, deadline, plan)
+
+@dataclass(frozen=True)
+class _Abortable:
+    """The `Leash` of a thread that also has to report its try's timeout."""
+
+    this_try: Try
+    timeout = None
+
+    def is_left_behind(self) -> bool:
+        return self.this_try.is_aborted
 
 
-async def _on_own_loop(work: Awaitable[object], step: _Running) -> object:
+async def _on_own_loop(work: Awaitable[object], this_try: Try) -> object:
     """Lets an abort cancel an `async` function that a blocking handler has called."""
-    if step.is_interruptible:
-        task = step.task = asyncio.current_task()
-        if task and step.is_cancelled:
+    if this_try.plan.is_interruptible:
+        task = this_try.task = asyncio.current_task()
+        if task and this_try.is_cancelled:
             task.cancel()
     return await work
 
 
-async def _on_thread(function: Callable[[], object], plan: StepPlan, step: _Running) -> object:
-    """The sandbox, whose threads run one after another, replaces this function."""
-    ended: futures.Future[Any] = _loops.promise()
-
-    def target() -> None:
-        try:
-            ended.set_result((function(), None))
-        except BaseException as error:  # noqa: BLE001 - the caller raises it
-            ended.set_result((None, error))
-
-    _loops.start_thread(target, lambda: step.is_aborted)
-    if plan.timeout is None:
-        await dual.result(ended)
-    else:
-        await dual.pause(min(plan.timeout, threading.TIMEOUT_MAX), ended)
-    if not ended.done():
-        raise _timed_out(plan)
-
-    value, error = ended.result()
-    if error is not None:
-        raise error
-    return value
-
-
-async def _within(value: Awaitable[object], deadline: float | None, plan: StepPlan) -> object:
-    if deadline is None:
+async def _within(value: Awaitable[object], this_try: Try) -> object:
+    if this_try.timeout is None:
         return await value
     try:
-        async with asyncio.timeout(deadline - time.monotonic()) as limit:
+        async with asyncio.timeout(this_try.deadline - time.monotonic()) as limit:
             return await value
     except TimeoutError:
         if limit.expired():
-            raise _timed_out(plan) from None
+            raise _timed_out(this_try.plan) from None
         raise
 
 

@@ -12,11 +12,11 @@ from langgraph.pregel import Pregel
 from langgraph.runtime import RunControl
 from langgraph.types import Command, StateSnapshot
 
+from .._blobs import BlobUnavailable
 from .._durations import Duration
 from .._errors import PermanentError, TimedOutError
 from .._job import Job
 from .._values import Payload
-from .._workflow.link import BlobUnavailable
 from ._saver import AFTER_CHECKPOINT, FENCE, QuorateSaver
 from ._store import Fence
 

@@ -16,9 +16,8 @@ from .._ai.events import Emitter
 from .._ai.options import StepOptions
 from .._ai.scope import Scope
 from .._durations import Duration
-from .._errors import Cancelled, StepFailed
-from .._workflow import steps
-from .._workflow.journal import AttemptEnded
+from .._errors import AttemptEnded, Cancelled, StepFailed
+from .._workflow.context import current_try
 from ._history import History
 
 T = TypeVar("T")
@@ -45,7 +44,7 @@ class AgentRun:
     @staticmethod
     def current() -> "AgentRun | None":
         """The run that records the caller's work. Work inside a step is part of that step."""
-        return None if steps.current.get() else _current.get()
+        return None if current_try.get() else _current.get()
 
     @property
     def is_outermost(self) -> bool:

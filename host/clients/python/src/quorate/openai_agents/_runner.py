@@ -30,7 +30,7 @@ from .._ai.options import StepOptions
 from .._durations import Duration, milliseconds
 from .._errors import Cancelled, PermanentError, StepFailed
 from .._job import Job
-from .._workflow import steps
+from .._workflow.context import current_try
 from ._history import History
 from ._model import RecordedModel, RecordedProvider
 from ._run import AgentRun
@@ -61,7 +61,7 @@ async def run_agent(
     Each approval is a signal, and is denied after `approval_timeout`. Without `events`, only
     approvals and decisions are emitted, and the model need not stream.
     """
-    if steps.current.get():
+    if current_try.get():
         raise PermanentError("`run_agent` makes its own steps; inside a step, use `Runner.run`")
     milliseconds("approval_timeout", approval_timeout)
     _RecordingRunner.install()

@@ -16,7 +16,6 @@ from pydantic_ai import ApprovalRequired, ToolCallPart
 from .._ai.approvals import PREFIX, signal_of
 from .._ai.scope import MODEL, TOOL, Scope
 from .._workflow import guard
-from .._workflow.journal import is_early_signal
 
 _by_attempt: WeakKeyDictionary[object, "Approvals"] = WeakKeyDictionary()
 
@@ -133,9 +132,8 @@ def _signal(scope: Scope, call: ToolCallPart, number: int) -> str:
     return signal_of(scope, scope.name_of("approval", number), call.tool_name, call.args_as_dict())
 
 
-def _is_approval(entry: dict[str, Any]) -> bool:
-    is_wait = entry["kind"] == "signal" and not is_early_signal(entry)
-    return is_wait and entry["name"].startswith(PREFIX)
+def _is_approval(name: str, kind: str) -> bool:
+    return kind == "signal" and name.startswith(PREFIX)
 
 
 def _end_of_round(scope: Scope) -> float:
@@ -145,20 +143,17 @@ def _end_of_round(scope: Scope) -> float:
 
 def _position(scope: Scope, name: str) -> float:
     """The `seq` of an entry. One that the journal lacks comes after all others."""
-    journal = scope.run._journal
-    with journal.lock:
-        entry = journal.entries.get(name)
-        return entry["seq"] if entry else math.inf
+    entry = scope.run.entries.get(name)
+    return entry[1] if entry else math.inf
 
 
-def _positions(scope: Scope, is_wanted: Callable[[dict[str, Any]], bool]) -> dict[str, int]:
-    journal = scope.run._journal
-    with journal.lock:
-        return {name: entry["seq"] for name, entry in journal.entries.items() if is_wanted(entry)}
+def _positions(scope: Scope, is_wanted: Callable[[str, str], bool]) -> dict[str, int]:
+    entries = scope.run.entries.items()
+    return {name: seq for name, (kind, seq) in entries if is_wanted(name, kind)}
 
 
 def _positions_under(scope: Scope, prefix: str) -> list[float]:
     # A long name is clipped, and so lacks the end of its prefix.
     step = Scope(scope.job, prefix).name_of(TOOL, 1)
-    others = _positions(scope, lambda entry: entry["name"].startswith(prefix))
+    others = _positions(scope, lambda name, _kind: name.startswith(prefix))
     return [_position(scope, step), *others.values()]

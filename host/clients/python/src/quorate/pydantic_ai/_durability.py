@@ -28,9 +28,8 @@ from .._ai import scope as _scope
 from .._ai.events import Emitter
 from .._ai.options import StepOptions
 from .._durations import Duration, milliseconds
-from .._errors import Cancelled, PermanentError
-from .._workflow import steps
-from .._workflow.journal import AttemptEnded
+from .._errors import AttemptEnded, Cancelled, PermanentError
+from .._workflow.context import current_try
 from . import _approvals, _events, _history, _usage, _waits
 from ._steps import StepBackend, checked
 
@@ -83,7 +82,7 @@ class QuorateDurability(BaseDurabilityCapability[Any]):
 
     @property
     def in_durable_context(self) -> bool:
-        return _scope.current() is not None and steps.current.get() is None
+        return _scope.current() is not None and current_try.get() is None
 
     def get_durable_operation_backend(self) -> StepBackend:
         return StepBackend(

@@ -13,7 +13,7 @@ from .._ai.scope import Scope
 from .._errors import Cancelled, PermanentError
 from .._failure import summarize
 from .._job import Job
-from .._workflow import steps
+from .._workflow.context import current_try
 from ._durability import QuorateDurability
 from ._history import History, Prompt
 
@@ -38,7 +38,7 @@ async def run_agent(
     """
     if not (durability := QuorateDurability.from_agent(agent)):
         raise PermanentError("the agent needs `capabilities=[QuorateDurability()]`")
-    if steps.current.get():
+    if current_try.get():
         raise PermanentError("`run_agent` makes its own steps; inside a step, use `agent.run`")
     if history is not None and "message_history" in options:
         raise PermanentError("pass either `history` or `message_history`")
@@ -48,7 +48,7 @@ async def run_agent(
     with outer.enter_run(durability.name, agent=durability.name) as scope, replay_scope():
         if history is None:
             # A replay has to know its recorded approvals before the first tool call.
-            await scope.run.read(None)
+            await scope.run.load_entries()
             return await _run(agent, prompt, options)
 
         stored = await History.load(scope, history)

@@ -1,5 +1,6 @@
 """Runs Pydantic AI's durable operations as steps."""
 
+import json
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, cast
@@ -111,7 +112,7 @@ async def run_step(label: str, body: Callable[[], Awaitable[object]], options: S
             if not is_non_retryable(error):
                 raise
             final = NotRetryable(summarize(error))
-            final.facts = causes.describe(error, 0)
+            final.facts = json.dumps(causes.describe(error))
             raise final from error
 
     try:
