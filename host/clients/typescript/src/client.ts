@@ -1,8 +1,6 @@
-import { webcrypto } from "node:crypto";
-
+import { getBlob, putBlob } from "./blobs.js";
 import { timeLimit } from "./checks.js";
 import { resolve } from "./config.js";
-import { UnavailableError } from "./errors.js";
 import { readEvents, type TaskEvent } from "./events/reader.js";
 import * as gossip from "./gossip.js";
 import { KeyWriter } from "./key-writer.js";
@@ -29,11 +27,6 @@ import type { Broadcast, Change, Entry, Inline, Listing, Stored, Task } from "./
 import type { GossipEntry, GossipWritten, OutputChunk, Progress } from "./values.js";
 import { taskFailed, Waiter } from "./waiting.js";
 import * as workflows from "./workflow-requests.js";
-
-// The time for which one node may transfer a blob.
-const BLOB_WAIT_MS = 60_000;
-// A transfer that stands still for this long, plus a second for each MiB of an upload, has stalled.
-const BLOB_STALL_MS = 10_000;
 
 const AGENT: Shape = { id: "number", status: "string", spec: { name: "string" } };
 const QUEUE: Shape = { name: "string", depth: "number" };
@@ -482,46 +475,26 @@ export class Client {
   putBlob(data: Uint8Array): Promise<string> {
     // A token may lack `default`. Without a name, the upload is in the token's own namespaces.
     const query = this.http.scope();
-    return this.#putBlob(data, query.namespace === "default" ? {} : { query });
-  }
-
-  async #putBlob(data: Uint8Array, more?: Partial<Request>): Promise<string> {
-    const body = encode(data);
-    const stallMs = BLOB_STALL_MS + (1_000 * body.data.byteLength) / 2 ** 20;
-    const limits = { waitMs: BLOB_WAIT_MS, stallMs };
-    const request = { method: "PUT", path: "/v1/blobs", ...body, ...limits, ...more };
-    const shape = { sha256: "string" } as const;
-    return (await this.http.json<{ sha256: string }>({ ...request, shape })).sha256;
+    return putBlob(this.http, data, query.namespace === "default" ? {} : { query });
   }
 
   /** Fetches a blob and verifies it. */
   getBlob(sha256: string): Promise<Uint8Array> {
-    return this.#getBlob(sha256);
-  }
-
-  async #getBlob(sha256: string, more?: Partial<Request>): Promise<Uint8Array> {
-    const path = `/v1/blobs/${segment(sha256)}`;
-    const limits = { waitMs: BLOB_WAIT_MS, stallMs: BLOB_STALL_MS };
-    return this.http.bytes({ method: "GET", path, ...limits, ...more }, async (data) => {
-      // Unlike `createHash`, this is native code in a node's sandbox too.
-      const digest = Buffer.from(await webcrypto.subtle.digest("SHA-256", data));
-      if (sha256.toLowerCase().endsWith(digest.toString("hex"))) return;
-      throw new UnavailableError(`blob ${sha256} arrived corrupt; fetch it again`, "unavailable");
-    });
+    return getBlob(this.http, sha256);
   }
 
   /** @internal */
-  async store(data: Uint8Array, more?: Partial<Request>, mayInline = true): Promise<Stored> {
-    if (mayInline && data.byteLength <= INLINE_BYTES_MAX) return toInline(data);
+  async store(data: Uint8Array, more?: Partial<Request>): Promise<Stored> {
+    if (data.byteLength <= INLINE_BYTES_MAX) return toInline(data);
 
     // During an outage, a request with a large value fails as soon as one with a small value.
-    const blob = await this.#putBlob(data, { pausesMsMax: this.http.timeoutMs, ...more });
+    const blob = await putBlob(this.http, data, { pausesMsMax: this.http.timeoutMs, ...more });
     return { blob, size: data.byteLength };
   }
 
   /** @internal */
   async load(payload: Stored, more?: Partial<Request>): Promise<Uint8Array> {
-    return "blob" in payload ? this.#getBlob(payload.blob, more) : fromInline(payload);
+    return "blob" in payload ? getBlob(this.http, payload.blob, more) : fromInline(payload);
   }
 
   /** Reads a key. Returns `undefined` if the key does not exist. */

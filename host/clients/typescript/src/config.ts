@@ -5,7 +5,7 @@ import { homedir } from "node:os";
 import { join, parse, resolve as absolute } from "node:path";
 
 import { timeLimit } from "./checks.js";
-import { Credential, parseCa, parseToken, parseTokenFile } from "./credentials.js";
+import { Credential, parseToken, type Source } from "./credentials.js";
 import { QuorateError } from "./errors.js";
 import type { ClientOptions } from "./options.js";
 import { describe } from "./problems.js";
@@ -17,6 +17,9 @@ export interface Config {
   namespace: string;
   timeoutMs: number;
 }
+
+/** A `Config` as plain data, for another thread. */
+export type PortableConfig = Omit<Config, "token" | "ca"> & { token: Source; ca: Source };
 
 interface Context {
   name?: string;
@@ -36,7 +39,7 @@ export function resolve(options: ClientOptions): Config {
     givenToken(options.token, options.tokenFile) ??
     givenToken(env.QUORATE_TOKEN, env.QUORATE_TOKEN_FILE);
   const caFile = options.caCert || env.QUORATE_CA_CERT;
-  let ca = caFile ? Credential.fromFile("CA certificate", caFile, parseCa) : undefined;
+  let ca = caFile ? Credential.fromFile("ca", caFile) : undefined;
 
   let context: Context = {};
   try {
@@ -53,12 +56,20 @@ export function resolve(options: ClientOptions): Config {
   }
   // A context's token goes only to that context's addresses.
   const own = urls.every((one) => known.includes(one)) ? context : {};
-  token ??= fromContext(own, (saved) => saved.token && parseToken(saved.token));
-  ca ??= fromContext(own, (saved) => saved.ca);
+  token ??= Credential.fromContext("token", own, own.file);
+  ca ??= Credential.fromContext("ca", own, own.file);
 
   const namespace = options.namespace || env.QUORATE_NAMESPACE || "default";
   const timeoutMs = timeLimit("timeoutMs", options.timeoutMs) ?? 30_000;
   return { urls, token, ca, namespace, timeoutMs };
+}
+
+export function toPortable(config: Config): PortableConfig {
+  return { ...config, token: config.token.toSource(), ca: config.ca.toSource() };
+}
+
+export function fromPortable(config: PortableConfig): Config {
+  return { ...config, token: new Credential(config.token), ca: new Credential(config.ca) };
 }
 
 function invalid(message: string): QuorateError {
@@ -66,19 +77,8 @@ function invalid(message: string): QuorateError {
 }
 
 function givenToken(token: string | undefined, file: string | undefined): Credential | undefined {
-  if (token) return new Credential(parseToken(token));
-  return file ? Credential.fromFile("token", file, parseTokenFile) : undefined;
-}
-
-function fromContext(context: Context, pick: (saved: Context) => string | undefined): Credential {
-  const { file, urls } = context;
-  if (!file) return new Credential(pick(context));
-
-  return new Credential(pick(context), () => {
-    const latest = readJson(file);
-    // The name may have been given to another cluster.
-    return urls?.every((url) => latest.urls?.includes(url)) ? pick(latest) : undefined;
-  });
+  if (token) return new Credential({ kind: "token", value: parseToken(token) });
+  return file ? Credential.fromFile("token", file) : undefined;
 }
 
 // Matches a host as `URL` spells it.

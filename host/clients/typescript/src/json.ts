@@ -108,7 +108,10 @@ export function pathStep(key: string | number): string {
   return /^[A-Za-z_]\w*$/.test(key) ? `.${key}` : `[${JSON.stringify(key)}]`;
 }
 
+let decoder: InstanceType<typeof TextDecoder> | undefined;
+
 /** Parses JSON in UTF-8, which may start with a byte order mark. */
 export function parse(data: Uint8Array): unknown {
-  return JSON.parse(new TextDecoder("utf-8", { fatal: true }).decode(data));
+  decoder ??= new TextDecoder("utf-8", { fatal: true });
+  return JSON.parse(decoder.decode(data));
 }

@@ -1,24 +1,20 @@
 /**
- * An `AbortController` that is cheap to abort if nothing has asked for its signal.
+ * An `AbortController` that is cheap if nothing asks for its signal.
  *
- * A real one then creates the signal, an event and an error with a stack trace.
+ * A real one creates the signal and an event when it aborts.
  */
 export class LazyAbort {
   #controller?: AbortController;
-  #isAborted = false;
-
-  get isAborted(): boolean {
-    return this.#isAborted;
-  }
+  #aborted?: { reason: unknown };
 
   get signal(): AbortSignal {
     this.#controller ??= new AbortController();
-    if (this.#isAborted) this.#controller.abort();
+    if (this.#aborted) this.#controller.abort(this.#aborted.reason);
     return this.#controller.signal;
   }
 
-  abort(): void {
-    this.#isAborted = true;
-    this.#controller?.abort();
+  abort(reason: unknown): void {
+    this.#aborted ??= { reason };
+    this.#controller?.abort(reason);
   }
 }

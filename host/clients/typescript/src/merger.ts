@@ -9,14 +9,10 @@ export const BATCH_ITEMS_MAX = 1_024;
 export const BATCH_BYTES_MAX = 900 << 10;
 // The longest time for which a slow request holds back the queue.
 const QUEUE_WAIT_MS = 50;
-// Timers for the same moment can fire this far apart.
-const GATHER_MS = 2;
 
 export interface Item {
   /** The item's JSON in a batch. */
   json: string;
-  /** The bytes that the item adds to other parts of the request. */
-  extraBytes?: number;
 }
 
 /** An item's result or error, or `undefined` if the response has neither. */
@@ -49,8 +45,6 @@ export class Merger<I extends Item, T> {
   constructor(
     private readonly timeoutMs: number,
     private readonly sendBatch: (items: I[], more: Partial<Request>) => Promise<Outcome<T>[]>,
-    /** With `gathers`, the first item of a burst waits for the others. `isOff` sends each alone. */
-    private readonly options: { gathers?: boolean; isOff?: boolean } = {},
   ) {}
 
   /** `sendSingle` runs in the caller's async context, and so keeps the caller's trace. */
@@ -58,14 +52,11 @@ export class Merger<I extends Item, T> {
     makeItem: () => I,
     sendSingle: (more: Partial<Request>) => Promise<T>,
     signal?: AbortSignal,
-    limitMs = this.timeoutMs,
   ): Promise<T> {
     signal?.throwIfAborted();
-    if (this.options.isOff) return sendSingle({ signal });
-    if (!this.#inFlight && this.options.gathers) setTimeout(this.#occupy(), GATHER_MS);
     if (!this.#inFlight) return sendSingle({ signal }).finally(this.#occupy());
 
-    const deadline = performance.now() + limitMs;
+    const deadline = performance.now() + this.timeoutMs;
     const decision = await this.#enqueue(makeItem(), deadline, signal);
     const timeoutMs = deadline - performance.now();
     if (decision && "value" in decision) return decision.value;
@@ -73,9 +64,7 @@ export class Merger<I extends Item, T> {
       return sendSingle({ signal, timeoutMs }).finally(decision.release);
     }
 
-    // A request with only a moment left would time out, and count against a healthy node.
-    const leastMs = this.options.gathers ? limitMs / 4 : 0;
-    if (decision && (!decision.error.transient || timeoutMs <= leastMs)) throw decision.error;
+    if (decision && (!decision.error.transient || timeoutMs <= 0)) throw decision.error;
     if (timeoutMs <= 0) throw new TimedOutError("no node accepted the request in time", "timeout");
     const uncertain = decision?.error.kind === "busy" ? undefined : decision?.error;
     return sendSingle({ signal, timeoutMs, uncertain });
@@ -92,7 +81,7 @@ export class Merger<I extends Item, T> {
   }
 
   #enqueue(item: I, deadline: number, signal?: AbortSignal): Promise<Decision<T>> {
-    const bytes = Buffer.byteLength(item.json) + (item.extraBytes ?? 0) + 1;
+    const bytes = Buffer.byteLength(item.json) + 1;
     if (this.#queuedBytes + bytes > BATCH_BYTES_MAX) this.#flush();
     return new Promise((resolve, reject) => {
       const abort = () => {
@@ -129,10 +118,8 @@ export class Merger<I extends Item, T> {
     const abandoned = new AbortController();
     let callers = entries.length;
     for (const entry of entries) entry.leave = () => --callers === 0 && abandoned.abort();
-    // Only gathered items have limits of their own. A silent node must be left in time for the
-    // shortest. The other deadlines differ by no more than the wait in the queue.
-    const choose = this.options.gathers ? Math.min : Math.max;
-    const timeoutMs = choose(...entries.map(({ deadline }) => deadline)) - performance.now();
+    // The deadlines differ by no more than the wait in the queue.
+    const timeoutMs = Math.max(...entries.map(({ deadline }) => deadline)) - performance.now();
     const items = entries.map(({ item }) => item);
     const more = { timeoutMs, signal: abandoned.signal, singleAttempt: true, untraced: true };
     const outcomes = await this.sendBatch(items, more).catch((error: unknown) =>

@@ -28,6 +28,13 @@ const CLASSES = new Map<string, typeof QuorateError>([
   ["timeout", TimedOutError],
 ]);
 
+const problems = new WeakMap<QuorateError, Problem>();
+
+/** The node's problem document, if the error was made of one. */
+export function problemOf(error: QuorateError): Problem | undefined {
+  return problems.get(error);
+}
+
 export function classOf(kind: string): typeof QuorateError {
   return CLASSES.get(kind) ?? QuorateError;
 }
@@ -42,6 +49,7 @@ export function fromProblem(problem: Problem): QuorateError {
   const error = new Class(message, kind, problem.status, problem.trace);
   error.retryAfterMs = Number(problem.retry_after_ms) || 0;
   if (typeof problem.code === "string") error.code = problem.code;
+  problems.set(error, problem);
   return error;
 }
 

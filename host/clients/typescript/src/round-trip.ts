@@ -2,6 +2,7 @@
 
 import * as http from "node:http";
 import * as https from "node:https";
+import type { Duplex } from "node:stream";
 
 import { fromAnswer } from "./problems.js";
 import { TIMER_MS_MAX } from "./time.js";
@@ -21,6 +22,8 @@ export interface ServerEvent {
 export class RoundTrip {
   connected = false;
   timedOut = false;
+  /** The connection, once the server has granted the upgrade that the request asked for. */
+  upgraded?: Duplex;
   readonly response: Promise<http.IncomingMessage>;
   readonly #request: http.ClientRequest;
   #timer?: NodeJS.Timeout;
@@ -44,9 +47,16 @@ export class RoundTrip {
     this.response = new Promise((resolve, reject) => {
       request.on("response", resolve).on("error", reject);
       // Node.js reports no error for a response with status 101.
-      request.on("upgrade", (_response, socket) => {
-        socket.destroy();
-        reject(new Error("HTTP 101: unexpected switch of protocols"));
+      request.on("upgrade", (response, socket, head) => {
+        if (!request.hasHeader("upgrade")) {
+          socket.destroy();
+          return reject(new Error("HTTP 101: unexpected switch of protocols"));
+        }
+
+        socket.setNoDelay().unshift(head);
+        // Its reader learns of an error from the stream's state.
+        this.upgraded = socket.on("error", () => undefined);
+        resolve(response);
       });
     });
   }

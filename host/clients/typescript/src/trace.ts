@@ -1,6 +1,5 @@
 /** W3C trace context. Uses OpenTelemetry if the application has installed it. */
 
-import { createHash } from "node:crypto";
 import { createRequire } from "node:module";
 
 import type * as OpenTelemetry from "@opentelemetry/api";
@@ -45,32 +44,25 @@ export function withTraceparent<T>(traceparent: string | undefined, body: () => 
   return storage.run(traceparent, body);
 }
 
-/** The context of an attempt's span, whose id the node derives in the same way. */
-export function ofTask(trace: string, task: string, token: number): string | undefined {
-  const span = createHash("sha256").update(`${task}/${token}`).digest("hex").slice(0, 16);
-  return /^0*$/.test(trace) ? undefined : `00-${trace}-${span}-01`;
-}
+/** Ends a handler's span, with the error that has ended its attempt. */
+export type EndSpan = (failure?: { error: unknown }) => void;
 
-/** Keeps the trace id. Nodes read a parent id that repeats its start as "no parent". */
-export function ofUnrecordedCall(trace: string): string | undefined {
-  return /^0*$/.test(trace) ? undefined : `00-${trace}-${trace.slice(0, 16)}-00`;
-}
-
-export function inHandlerSpan(job: Job, body: () => unknown): unknown {
+/** Runs `start` in the job's trace. It gets a function to call at the end, if there is a span. */
+export function inHandlerSpan(job: Job, start: (endSpan?: EndSpan) => void): void {
   const { capability: name, traceparent, token } = job;
-  if (!otel) return withTraceparent(traceparent, body);
+  if (!otel) return withTraceparent(traceparent, start);
+
   const [, traceId = "", spanId = "", flags = ""] = traceparent?.split("-") ?? [];
   const remote = { traceId, spanId, traceFlags: parseInt(flags, 16), isRemote: true };
   const parent = otel.trace.setSpanContext(otel.ROOT_CONTEXT, remote);
   const options = { kind: token === undefined ? otel.SpanKind.SERVER : otel.SpanKind.CONSUMER };
-  return otel.trace.getTracer("quorate").startActiveSpan(name, options, parent, async (span) => {
-    try {
-      return await withTraceparent(traceparent, body);
-    } catch (error) {
-      span.setStatus({ code: otel.SpanStatusCode.ERROR, message: describe(error) });
-      throw error;
-    } finally {
+
+  otel.trace.getTracer("quorate").startActiveSpan(name, options, parent, (span) => {
+    const endSpan: EndSpan = (failure) => {
+      const code = otel.SpanStatusCode.ERROR;
+      if (failure) span.setStatus({ code, message: describe(failure.error) });
       span.end();
-    }
+    };
+    withTraceparent(traceparent, () => start(endSpan));
   });
 }

@@ -23,6 +23,8 @@ const AGENT = { keepAlive: true, timeout: 15_000, autoSelectFamily: true };
 export const CALL_GRACE_MS = 2_000;
 // Tries at each node before a proxy's 413 is believed. Waiting does not raise a size limit.
 const TOO_LARGE_TRIES = 3;
+/** The start of the message of an error of the kind `tls`. */
+export const TLS_FAILED = "TLS failed with";
 const EVENT_STREAM = "text/event-stream";
 const OCTET_STREAM = "application/octet-stream";
 // Every response of a node has this header.
@@ -74,8 +76,6 @@ export interface Request {
   /** Sends no `traceparent`, because the request serves several callers. */
   untraced?: boolean;
   signal?: AbortSignal;
-  /** Ends the retries, but unlike `signal`, lets an open attempt finish. */
-  retrySignal?: AbortSignal;
   /** The JSON that a node answers with. */
   shape?: Shape;
   /** Receives the node's remarks on a request that is valid but probably mistaken. */
@@ -129,30 +129,28 @@ export async function collect<T>(listing: AsyncIterable<T>): Promise<T[]> {
 
 export class Transport {
   readonly nodes: NodeChoice;
-  readonly #config: Config;
   readonly #leader: LeaderHint;
   readonly #plain = new http.Agent(AGENT);
   readonly #secure = new https.Agent(AGENT);
   // The nodes whose `NODE_HEADER` has arrived. A gateway in front of the others may remove it.
   readonly #identified = new Set<number>();
 
-  constructor(config: Config) {
-    this.#config = config;
+  constructor(readonly config: Config) {
     this.nodes = new NodeChoice(config.urls.length, (node) => this.#isReady(node));
     this.#leader = new LeaderHint(config);
   }
 
   get timeoutMs(): number {
-    return this.#config.timeoutMs;
+    return this.config.timeoutMs;
   }
 
   /** Adds the client's namespace to a query. */
   scope(query: Query = {}): Query {
-    return { namespace: this.#config.namespace, ...query };
+    return { namespace: this.config.namespace, ...query };
   }
 
   get urls(): readonly string[] {
-    return this.#config.urls;
+    return this.config.urls;
   }
 
   close(): void {
@@ -163,18 +161,6 @@ export class Transport {
   /** Sends a request whose response is JSON. Without a `shape`, it may also be empty. */
   async json<T>(request: Request, body?: unknown): Promise<T> {
     return this.#send(withBody(request, body), (trip) => readJson<T>(trip, request));
-  }
-
-  /** Like `json`, but leaves an event stream to `readEvents`, whose errors count as the request's. */
-  async jsonOrEvents<T>(
-    request: Request,
-    body: unknown,
-    readEvents: (trip: RoundTrip) => Promise<void>,
-  ): Promise<T | void> {
-    return this.#send<T | void>(withBody(request, body), (trip, { headers }) => {
-      const isStream = headers["content-type"]?.startsWith(EVENT_STREAM);
-      return isStream ? readEvents(trip) : readJson<T>(trip, request);
-    });
   }
 
   /** Sends a request whose response is 204. */
@@ -201,6 +187,24 @@ export class Transport {
       await expectType(trip, response, EVENT_STREAM);
       return trip;
     });
+  }
+
+  /** Tries one node once, and returns before the body or the upgraded connection is read. */
+  async connect(node: number, request: Request): Promise<RoundTrip> {
+    // A stream lasts as long as its token, so it gets the newest.
+    const target = this.#target(node, request.method === "GET");
+    const trip = this.#start(target, request, headersOf(request), Infinity);
+
+    try {
+      await trip.response;
+      if (!trip.upgraded) await expectType(trip, await this.#success(trip, node), OCTET_STREAM);
+      this.#onAccepted();
+      return trip;
+    } catch (cause) {
+      throw this.#classify(cause, trip, target, Infinity);
+    } finally {
+      trip.limit();
+    }
   }
 
   /** Yields the items of a paginated listing. */
@@ -243,7 +247,7 @@ export class Transport {
       const node = hinted ?? this.nodes.preferred;
       const left = Math.max(Math.ceil(deadline - performance.now()), 1);
       // A silent node is abandoned early. Each round through the nodes waits longer.
-      const round = Math.min(Math.floor((failures - 1) / this.#config.urls.length), 5);
+      const round = Math.min(Math.floor((failures - 1) / this.config.urls.length), 5);
       const silenceMs = waitMs + graceMs + 2_000 * 2 ** round;
       const limitMs = call ? left + CALL_GRACE_MS : Math.min(left, silenceMs);
       const query = call ? { ...request.query, deadline_ms: left } : request.query;
@@ -275,7 +279,7 @@ export class Transport {
       if (trip.timedOut && limitMs === left && previous?.status) error.message += `; ${previous}`;
       previous = error;
       if (hinted !== undefined) this.#leader.forget(hinted);
-      if (error.status === 413 && ++tooLarge >= TOO_LARGE_TRIES * this.#config.urls.length) {
+      if (error.status === 413 && ++tooLarge >= TOO_LARGE_TRIES * this.config.urls.length) {
         throw error;
       }
       const pause = this.#failOver(node, failures, error);
@@ -303,7 +307,7 @@ export class Transport {
         if (reported.kind === "timeout") throw new UnavailableError(reported.message, "unavailable");
         throw reported;
       }
-      await sleep(pause, request.retrySignal ?? signal);
+      await sleep(pause, signal);
     }
   }
 
@@ -389,12 +393,12 @@ export class Transport {
   }
 
   #target(node: number, reread = false): Target {
-    return { node, token: this.#config.token.current(reread), ca: this.#config.ca.current() };
+    return { node, token: this.config.token.current(reread), ca: this.config.ca.current() };
   }
 
   #onAccepted(): void {
-    this.#config.token.onAccepted();
-    this.#config.ca.onAccepted();
+    this.config.token.onAccepted();
+    this.config.ca.onAccepted();
   }
 
   #start(target: Target, request: Request, others: http.OutgoingHttpHeaders, limitMs: number) {
@@ -405,7 +409,7 @@ export class Transport {
       [values ?? []].flat().map((value) => `${name}=${encodeURIComponent(value)}`),
     );
     const search = pairs.length > 0 ? (path.includes("?") ? "&" : "?") + pairs.join("&") : "";
-    const url = `${this.#config.urls[node]}${path}${search}`;
+    const url = `${this.config.urls[node]}${path}${search}`;
     const agent = url.startsWith("https:") ? this.#secure : this.#plain;
     const headers = token ? { authorization: `Bearer ${token}`, ...others } : others;
     return new RoundTrip(url, { method, headers, agent, ca, signal }, limitMs, data);
@@ -414,21 +418,21 @@ export class Transport {
   /** Returns the error if another attempt may succeed, and otherwise throws it. */
   #classify(cause: unknown, trip: RoundTrip, target: Target, failures: number): QuorateError {
     if (cause instanceof QuorateError) {
-      if (cause.kind === "unauthorized") this.#config.token.onRefused(target.token, cause);
+      if (cause.kind === "unauthorized") this.config.token.onRefused(target.token, cause);
       if (cause.transient) return cause;
       throw cause;
     }
-    const url = this.#config.urls[target.node];
+    const url = this.config.urls[target.node];
     const code = (cause as NodeJS.ErrnoException).code ?? "";
     const isTls = /CERT|SSL|TLS|UNABLE_TO_|EPROTO/.test(code);
-    if (isTls && !trip.connected && failures >= this.#config.urls.length) {
+    if (isTls && !trip.connected && failures >= this.config.urls.length) {
       const advice = "check the URL, and pass the cluster's `ca.pem` as `caCert`";
       const error = new QuorateError(
-        `TLS failed with ${url}: ${describe(cause)}; ${advice}`,
+        `${TLS_FAILED} ${url}: ${describe(cause)}; ${advice}`,
         "tls",
       );
       error.isBrokenHandshake = !/CERT|UNABLE_TO_/.test(code);
-      if (!error.isBrokenHandshake) this.#config.ca.onRefused(target.ca, error);
+      if (!error.isBrokenHandshake) this.config.ca.onRefused(target.ca, error);
       if (error.transient) return error;
       throw error;
     }
@@ -438,7 +442,7 @@ export class Transport {
 
   /** Prefers the next node, and returns the pause before trying it. */
   #failOver(node: number, failures: number, error: QuorateError): number {
-    const nodes = this.#config.urls.length;
+    const nodes = this.config.urls.length;
     this.nodes.onFailed(node);
     if (failures % nodes !== 0) return 0;
     const backoff = Math.min(50 * 2 ** (failures / nodes), 1_000) * (0.5 + Math.random() / 2);

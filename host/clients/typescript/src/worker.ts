@@ -4,6 +4,8 @@ import { hostname } from "node:os";
 
 import { invalid, noOtherOptions, timeLimit } from "./checks.js";
 import { Client } from "./client.js";
+import { type Config, resolve } from "./config.js";
+import type { Settings } from "./core/messages.js";
 import { QuorateError } from "./errors.js";
 import type { OnFailure, SessionOptions, TaskOptions, WorkerOptions } from "./options.js";
 import type { Metrics } from "./records.js";
@@ -13,9 +15,9 @@ import type { EmittingJob, SessionJob } from "./session/api.js";
 import { turnHandler } from "./session/message.js";
 import { uniqueId } from "./unique.js";
 import { programFrames } from "./worker/call-sites.js";
-import type { Registered } from "./worker/handlers.js";
+import { handlerSettings, type Registered } from "./worker/handlers.js";
 import { hosting } from "./worker/hosting.js";
-import { MetricsSource } from "./worker/metrics.js";
+import { MetricsReporter, MetricsSource } from "./worker/metrics.js";
 import { currentOrigin, type Origin, takeOver } from "./worker/reloads.js";
 import { checkReplay } from "./worker/replay-check.js";
 import { Runner } from "./worker/runner.js";
@@ -25,6 +27,7 @@ import type { ReplayProblem } from "./workflow/api.js";
 
 // The API's limit on a version.
 const VERSION_BYTES_MAX = 128;
+const DRAIN_TIMEOUT_MS = 600_000;
 
 /** An agent that serves tasks, calls and broadcasts with the functions given to `task`. */
 export class Worker {
@@ -135,7 +138,7 @@ export class Worker {
       throw new QuorateError("the worker has no handler; add one with `task`", "invalid");
     }
 
-    const limitMs = timeLimit("timeoutMs", timeoutMs) ?? 60_000;
+    const limitMs = wholeMs(timeLimit("timeoutMs", timeoutMs) ?? 60_000);
     const client = new Client(this.#options);
     try {
       return await checkReplay(client, this.#handlers, this.#options.logger ?? console, limitMs);
@@ -166,30 +169,30 @@ export class Worker {
       return hosting.serve(definition);
     }
 
-    const client = new Client(this.#options);
-    const options = { ...this.#options, version: this.#options.version ?? this.#code.version() };
-    const runner = new Runner(client, this.name, this.#handlers, options, this.#profile, this.#metrics);
+    const config = resolve(this.#options);
+    const settings = this.#settings(config);
+    const ended = new AbortController();
+    const runner = this.#newRunner(config, ended.signal);
     this.#runner = runner;
 
-    let onEnded = (): void => undefined;
     const predecessors = takeOver({
       origin: this.#origin ?? currentOrigin(),
       name: this.name,
-      scope: JSON.stringify([client.http.urls, client.http.scope()]),
+      scope: JSON.stringify([config.urls, { namespace: config.namespace }]),
       capabilities: [...this.#handlers.keys()],
-      yield: (reason) => runner.yield(reason),
-      ended: new Promise<void>((resolve) => (onEnded = resolve)),
+      yield: (reason) => runner.giveWay(`the worker ${this.name} drains and stops, because ${reason}`),
+      ended: new Promise((resolve) => ended.signal.addEventListener("abort", resolve)),
     });
 
-    const signals = handleSignals ? new StopSignals(() => runner.stop()) : undefined;
+    const signals = handleSignals ? new StopSignals(() => this.stop()) : undefined;
     try {
-      await runner.run(predecessors);
+      await predecessors;
+      await runner.run(settings);
     } finally {
       signals?.close();
       this.#runner = undefined;
-      client.close();
-      onEnded();
-      if (signals?.received && runner.busy) setTimeout(() => process.exit(), 1_000).unref();
+      ended.abort();
+      if (signals?.received && runner.isBusy) setTimeout(() => process.exit(), 1_000).unref();
     }
   }
 
@@ -197,6 +200,44 @@ export class Worker {
   stop(): void {
     this.#runner?.stop();
   }
+
+  /** The runner reports the metrics from its first registration until `ended`. */
+  #newRunner(config: Config, ended: AbortSignal): Runner {
+    let reporting: Promise<unknown> | undefined;
+    const onRegistered = () => {
+      reporting ??= new MetricsReporter(runner, this.#metrics).run(ended).catch(() => undefined);
+    };
+
+    const logger = this.#options.logger ?? console;
+    const runner = new Runner(config, this.#handlers, logger, { onRegistered });
+    return runner;
+  }
+
+  #settings({ namespace }: Config): Settings {
+    const { concurrency = 1, queues, swarms, calls = true, standbyFor, version } = this.#options;
+    const registration = {
+      namespace,
+      name: this.name,
+      capabilities: [...this.#handlers.keys()],
+      slots: concurrency,
+      queues,
+      swarms,
+      calls,
+      standby_for: standbyFor,
+    };
+
+    const drainMs = timeLimit("drainTimeoutMs", this.#options.drainTimeoutMs) ?? DRAIN_TIMEOUT_MS;
+    const drain_timeout_ms = drainMs === Infinity ? undefined : wholeMs(drainMs);
+    return {
+      handlers: handlerSettings(this.#handlers),
+      version: version ?? this.#code.version(),
+      service: { registration, profile: this.#profile, drain_timeout_ms },
+    };
+  }
+}
+
+function wholeMs(ms: number): number {
+  return Math.min(Math.ceil(ms), Number.MAX_SAFE_INTEGER);
 }
 
 function checkVersion(version: unknown): void {

@@ -10,28 +10,22 @@ import { segment, type Transport } from "./transport.js";
 import { uniqueKey } from "./unique.js";
 import { encode } from "./values.js";
 import { emitWarning } from "./warnings.js";
-import type { JournalPage } from "./workflow/host.js";
 
-export const JOURNAL_PAGE: Shape = {
+const JOURNAL_PAGE: Shape = {
   entries: [{ name: "string", kind: "string", seq: "number" }],
   more: "boolean",
 };
 
-/** Reads a page of the entries that changed after the `seq` `after`. */
-export function readJournal(
-  http: Transport,
-  id: string,
-  after: number,
-  signal?: AbortSignal,
-): Promise<JournalPage> {
-  const path = `/v1/tasks/${segment(id)}/journal`;
-  return http.json({ method: "GET", path, query: { after }, shape: JOURNAL_PAGE, signal });
+interface JournalPage {
+  entries: JournalEntry[];
+  more: boolean;
 }
 
 export async function journal(http: Transport, id: string): Promise<JournalEntry[]> {
+  const request = { method: "GET", path: `/v1/tasks/${segment(id)}/journal`, shape: JOURNAL_PAGE };
   const byName = new Map<string, JournalEntry>();
   for (let after = 0, more = true; more;) {
-    const page = await readJournal(http, id, after);
+    const page = await http.json<JournalPage>({ ...request, query: { after } });
     for (const entry of page.entries) {
       // An entry that changes between two pages appears in both.
       byName.delete(entry.name);

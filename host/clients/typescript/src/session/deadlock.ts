@@ -20,21 +20,15 @@ interface RunningTurn {
 const currentTurn = sharedContext<RunningTurn>("turn");
 
 /** Identifies the session of a turn within its cluster. */
-export function sessionOf({ namespace, capabilities, session }: Spec): string | undefined {
+function sessionOf({ namespace, capabilities, session }: Spec): string | undefined {
   return session === undefined ? undefined : `${namespace}\0${capabilities?.[0]}\0${session}`;
 }
 
-export async function asTurn<T>(
-  http: Transport,
-  session: string,
-  body: () => Promise<T>,
-): Promise<T> {
-  const turn = { urls: http.urls, session, isOver: false };
-  try {
-    return await currentTurn.run(turn, body);
-  } finally {
-    turn.isOver = true;
-  }
+/** Runs `start` as a turn, which lasts until the returned function is called. */
+export function asTurn(urls: readonly string[], spec: Spec, start: () => void): () => void {
+  const turn = { urls, session: sessionOf(spec) as string, isOver: false };
+  currentTurn.run(turn, start);
+  return () => void (turn.isOver = true);
 }
 
 export function isInTurn(): boolean {

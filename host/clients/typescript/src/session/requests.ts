@@ -1,4 +1,4 @@
-/** The parts of the requests about sessions that clients and workers share. */
+/** A client's requests for the state of a session. */
 
 import { TimedOutError } from "../errors.js";
 import { COMPANION, companionOf, withContext } from "../stored/companions.js";
@@ -13,16 +13,6 @@ interface StatePage {
 
 export function sessionPath(capability: string, name: string): string {
   return `/v1/sessions/${segment(capability)}/${segment(name)}`;
-}
-
-/** Reads all pages of a state. `path` is that of the session or of its current turn. */
-export async function readState(
-  http: Transport,
-  path: string,
-  query: Query,
-  signal?: AbortSignal,
-): Promise<Map<string, Stored>> {
-  return (await readPages(http, path, query, signal)).values;
 }
 
 /** Reads all values of a session, or one with its companion, as they were at one time. */
@@ -52,8 +42,8 @@ export async function readTyped(
 }
 
 /** The offsets of the pages differ if a turn has ended between them. */
-async function readPages(http: Transport, path: string, query: Query, signal?: AbortSignal) {
-  const request = { method: "GET", path: `${path}/state`, shape: { values: {} }, signal };
+async function readPages(http: Transport, path: string, query: Query) {
+  const request = { method: "GET", path: `${path}/state`, shape: { values: {} } };
   const values = new Map<string, Stored>();
   const offsets: number[] = [];
   let cursor: string | undefined;

@@ -1,27 +1,25 @@
-/** A turn's view of its session's state, and the changes that commit with its result. */
+/**
+ * A turn's view of its session's state, with the types that JSON lacks.
+ *
+ * A value and its companion must change together, and the companion of an appended item depends on
+ * the stored ones. So the turn's changes stay here until a save or the result passes them to the core.
+ */
 
 import { invalid } from "../checks.js";
+import type { StatePart } from "../core/messages.js";
+import type { Answered, Port } from "../core/port.js";
 import { parse } from "../json.js";
 import { libraryError } from "../permanence.js";
-import { hasKind } from "../problems.js";
 import type { Schema } from "../schema.js";
 import { COMPANION, companionOf, CONTEXT_ITEMS, withContext } from "../stored/companions.js";
 import { pack, type Packed } from "../stored/pack.js";
 import { restore } from "../stored/restore.js";
-import { fromInline, INLINE_BYTES_MAX, type Stored, toInline } from "../values.js";
-import type { Engine } from "../workflow/engine.js";
-import type { HeldLease, StateQuery, StateWrite, Turn } from "../workflow/host.js";
 import { type Change, type Committed, Edit } from "./edit.js";
-import { type Changes, SavedChanges } from "./saved.js";
 
 // The API's limit on a key.
 const KEY_BYTES_MAX = 256;
-// Further values become blobs, so that a completion fits into nginx's default limit of 1 MiB.
-const INLINE_TOTAL_BYTES_MAX = 512 << 10;
-// A shorter value takes less space than a reference to a blob.
-const BLOB_BYTES_MIN = 64;
-// The blobs that one turn uploads at a time.
-const UPLOADS_MAX = 8;
+// The core counts in 32 bits, which is more than any list has.
+const ITEMS_MAX = 2 ** 31 - 1;
 
 export interface ReadOptions {
   schema?: Schema;
@@ -32,26 +30,17 @@ export interface ReadOptions {
 export type Loaded<T> = () => T;
 
 export class TurnState {
-  readonly saved = new SavedChanges();
+  /** Resolves once the core has every save so far. */
+  savesSent: Promise<unknown> = Promise.resolve();
   // The committed state cannot change during a turn, so each part is read once.
-  #all?: Promise<Map<string, Stored>>;
-  readonly #fetched = new Map<string, Promise<Uint8Array | undefined>>();
+  readonly #values = new Map<string, Promise<Uint8Array | undefined>>();
   // The ends of lists, by their length and key.
   readonly #tails = new Map<string, Promise<Uint8Array | undefined>>();
   readonly #edits = new Map<string, Edit>();
   // The edits that have changed since the last call of `save`.
   readonly #unsaved = new Map<string, Edit>();
-  // The keys to which the turn has given more than plain JSON, even if it has replaced that.
-  readonly #typed = new Set<string>();
 
-  constructor(
-    private readonly engine: Engine,
-    private readonly lease: HeldLease,
-    private readonly turn: Turn,
-    private readonly signal: AbortSignal,
-  ) {
-    if (turn.state) this.#all = Promise.resolve(new Map(Object.entries(turn.state)));
-  }
+  constructor(private readonly port: Port) {}
 
   async get(key: string, fallback: unknown, options: ReadOptions): Promise<Loaded<unknown>> {
     const { schema, last } = options;
@@ -66,10 +55,10 @@ export class TurnState {
   }
 
   async keys(): Promise<Loaded<string[]>> {
-    const committed = await (this.#all ??= this.#read({}));
+    const { data } = await this.#read("keys");
 
     return () => {
-      const keys = new Set(committed.keys());
+      const keys = new Set(data && (parse(data) as string[]));
       for (const [key, edit] of this.#edits) {
         if (edit.deletes) keys.delete(key);
         else keys.add(key);
@@ -80,16 +69,15 @@ export class TurnState {
 
   set(key: string, value: unknown): void {
     checkChange(key);
-    this.#record(key, Edit.setting(key, this.#pack(key, `the state's "${key}"`, value)));
+    this.#record(key, Edit.setting(key, packed(`the state's "${key}"`, value)));
   }
 
   /** Ignores the stored value even if it is at hand, because another attempt may not have it. */
   append(key: string, item: unknown): void {
     checkChange(key);
-    const packed = this.#pack(key, `the item for the state's "${key}"`, item);
 
     const edit = this.#editOf(key);
-    edit.append(packed);
+    edit.append(packed(`the item for the state's "${key}"`, item));
     this.#record(key, edit);
   }
 
@@ -103,64 +91,47 @@ export class TurnState {
     this.#record(key, Edit.deleting(key));
   }
 
-  /** The keys that have changed since the last call. An append has all of the turn's items. */
-  takeUnsaved(): Changes {
-    const unsaved = changesOf(this.#unsaved);
+  /** Commits the changes that the turn has made until now. */
+  async save(): Promise<void> {
+    const changes = this.#takeUnsaved();
+    const sent = this.savesSent.then(async () => {
+      await this.#send(changes);
+      return { done: this.port.request((request) => ({ save: request })) };
+    });
+    this.savesSent = sent.catch(() => undefined);
+
+    const { done } = await this.port.hold(sent);
+    await done;
+  }
+
+  /** Passes on the changes that commit with the turn's result. */
+  async finish(): Promise<void> {
+    await this.savesSent;
+    await this.port.hold(this.#send(this.#takeUnsaved()));
+  }
+
+  /** An append has all of the turn's items. */
+  #takeUnsaved(): [string, Change][] {
+    const edits = [...this.#unsaved];
     this.#unsaved.clear();
-    return unsaved;
+    return edits.map(([key, edit]) => [key, edit.toChange()]);
   }
 
-  /** The changes for a completion, which go over the saved ones. */
-  async encodeChanges(eventBytes: number, isReplayable: boolean): Promise<StateWrite | undefined> {
-    if (this.#edits.size === 0) return undefined;
-    const changes = this.saved.unsaved(await this.withCompanions(changesOf(this.#edits)));
-    return this.encode(changes, eventBytes, isReplayable);
-  }
+  async #send(changes: readonly [string, Change][]): Promise<void> {
+    for (const [key, change] of changes) {
+      const { isAppend, records } = change;
+      const made = records?.(isAppend ? await this.#context(key) : []) ?? [];
+      this.#sendOne(key, change);
 
-  async withCompanions(own: Changes): Promise<Changes> {
-    const changes = new Map(own);
-    for (const [key, change] of own) {
-      if (this.#changesCompanion(key, change)) {
-        changes.set(companionOf(key), await this.#companionChange(key, change));
-      }
-    }
-    return changes;
-  }
-
-  /** Uploads the large values, and returns the fields for a request that also has events. */
-  async encode(changes: Changes, eventBytes: number, isReplayable: boolean): Promise<StateWrite> {
-    const state = new Map<string, Stored | null>();
-    const append = new Map<string, Stored>();
-    for (const [key, stored] of await this.#store(changes, eventBytes, isReplayable)) {
-      if (stored && changes.get(key)?.isAppend) append.set(key, stored);
-      else state.set(key, stored);
-    }
-
-    return { state: Object.fromEntries(state), append: Object.fromEntries(append) };
-  }
-
-  #pack(key: string, what: string, value: unknown): Packed {
-    if (value === undefined) throw libraryError(`${what} is undefined; use null`);
-    try {
-      const packed = pack(value);
-      if (packed.shape) this.#typed.add(key);
-      return packed;
-    } catch (error) {
-      throw libraryError(`${what} is invalid: ${(error as Error).message}`);
+      // A new value must remove the types of the stored one, and of one that the turn has saved.
+      const data = made.length > 0 ? Buffer.from(JSON.stringify(made)) : undefined;
+      if (data || !isAppend) this.#sendOne(companionOf(key), { data, isAppend });
     }
   }
 
-  /** A new value must remove the types of the stored one, and of one that the turn has saved. */
-  #changesCompanion(key: string, { isAppend, records }: Change): boolean {
-    if (isAppend) return records !== undefined;
-    const { state } = this.turn;
-    return this.#typed.has(key) || !state || Object.hasOwn(state, companionOf(key));
-  }
-
-  async #companionChange(key: string, { isAppend, records }: Change): Promise<Change> {
-    const made = records?.(isAppend ? await this.#context(key) : []) ?? [];
-    const deletes = made.length === 0 && !isAppend;
-    return { data: deletes ? undefined : Buffer.from(JSON.stringify(made)), isAppend };
+  #sendOne(key: string, change: Change): void {
+    const data = change.data && this.port.attach(change.data);
+    this.port.send(data && change.isAppend ? { set_appended: { key, data } } : { set: { key, data } });
   }
 
   /** The end of a stored list, which the digests of new items cover. */
@@ -179,10 +150,13 @@ export class TurnState {
   }
 
   async #committed(key: string, last: number | undefined): Promise<Committed> {
-    const read = (name: string, count: number | undefined) =>
-      count === undefined ? this.#value(name) : this.#tail(name, count);
-    const companion = await read(companionOf(key), last);
-    return { data: await read(key, companion ? withContext(last) : last), companion };
+    if (last === undefined) {
+      const [data, companion] = await Promise.all([this.#value(key), this.#value(companionOf(key))]);
+      return { data, companion };
+    }
+
+    const companion = await this.#tail(companionOf(key), last);
+    return { data: await this.#tail(key, companion ? (withContext(last) ?? 0) : last), companion };
   }
 
   #editOf(key: string): Edit {
@@ -194,91 +168,39 @@ export class TurnState {
     this.#unsaved.set(key, edit);
   }
 
-  async #store(
-    changes: Changes,
-    eventBytes: number,
-    isReplayable: boolean,
-  ): Promise<Map<string, Stored | null>> {
-    // Escaping may double the size of the events.
-    let space = INLINE_TOTAL_BYTES_MAX - 2 * eventBytes;
-    for (const key of changes.keys()) space -= Buffer.byteLength(key);
-
-    const encoded = new Map<string, Stored | null>();
-    const large = new Map<string, Uint8Array>();
-    for (const [key, { data }] of changes) {
-      if (data && data.length > Math.max(BLOB_BYTES_MIN, Math.min(space, INLINE_BYTES_MAX))) {
-        large.set(key, data);
-      } else {
-        encoded.set(key, data ? toInline(data) : null);
-        space -= data?.length ?? 0;
-      }
-    }
-
-    const action = `store the state of task ${this.lease.task}`;
-    const options = { asBlob: true, isReplayable };
-    const left = large.entries();
-    const uploadTheRest = async () => {
-      for (const [key, data] of left) {
-        encoded.set(key, await this.engine.upload(action, this.signal, data, options));
-      }
-    };
-    await Promise.all(Array.from({ length: Math.min(large.size, UPLOADS_MAX) }, uploadTheRest));
-    return encoded;
-  }
-
   #value(key: string): Promise<Uint8Array | undefined> {
-    const value = this.#fetched.get(key) ?? this.#fetch(key);
-    this.#fetched.set(key, value);
+    const value = this.#values.get(key) ?? this.#read({ value: key }).then(({ data }) => data);
+    this.#values.set(key, value);
     return value;
   }
 
   /** Returns at least the `last` items of a list, or else the key's whole value. */
   #tail(key: string, last: number): Promise<Uint8Array | undefined> {
     const id = `${last}/${key}`;
-    const tail = this.#tails.get(id) ?? this.#fetched.get(key) ?? this.#fetchTail(key, last);
+    const tail = this.#tails.get(id) ?? this.#values.get(key) ?? this.#readTail(key, last);
     this.#tails.set(id, tail);
     return tail;
   }
 
-  async #fetch(key: string): Promise<Uint8Array | undefined> {
-    const values = await (this.#all ?? this.#read({ key }));
-    return this.#load(values.get(key));
+  async #readTail(key: string, last: number): Promise<Uint8Array | undefined> {
+    const { data, error } = await this.#read({ last: [key, Math.min(last, ITEMS_MAX)] });
+    // The value is no list. With the whole value, the read ends in the same way as in an attempt
+    // that has the value at hand.
+    return error === undefined ? data : this.#value(key);
   }
 
-  async #fetchTail(key: string, last: number): Promise<Uint8Array | undefined> {
-    if (this.#all) {
-      const stored = (await this.#all).get(key);
-      if (!stored || !("blob" in stored)) return this.#value(key);
-    }
-
-    try {
-      const values = await this.#read({ key, last });
-      return await this.#load(values.get(key));
-    } catch (error) {
-      if (!hasKind(error, "invalid")) throw error;
-      // The value is no list. With the whole value, the read ends in the same way as in an attempt
-      // that has the value at hand.
-      return this.#value(key);
-    }
-  }
-
-  async #load(stored: Stored | undefined): Promise<Uint8Array | undefined> {
-    if (!stored || !("blob" in stored)) return stored && fromInline(stored);
-    return this.#persist("fetch", () => this.engine.host.loadValue(stored));
-  }
-
-  #read(query: StateQuery): Promise<Map<string, Stored>> {
-    return this.#persist("read", () => this.engine.host.readState(this.lease, query, this.signal));
-  }
-
-  #persist<T>(verb: string, request: () => Promise<T>): Promise<T> {
-    const action = `${verb} the state of task ${this.lease.task}`;
-    return this.engine.persist(action, this.signal, request);
+  #read(part: StatePart): Promise<Answered> {
+    return this.port.request((request) => ({ read: { request, part } }));
   }
 }
 
-function changesOf(edits: ReadonlyMap<string, Edit>): Changes {
-  return new Map([...edits].map(([key, edit]) => [key, edit.toChange()]));
+function packed(what: string, value: unknown): Packed {
+  if (value === undefined) throw libraryError(`${what} is undefined; use null`);
+  try {
+    return pack(value);
+  } catch (error) {
+    throw libraryError(`${what} is invalid: ${(error as Error).message}`);
+  }
 }
 
 function checkChange(key: string): void {

@@ -23,14 +23,14 @@ export interface Recorded {
 }
 
 /** Throws if the result could not be restored. */
-export function encodeResult(step: string, result: unknown, schema?: Schema): Recorded {
+export function encodeResult(result: unknown, schema?: Schema): Recorded {
   try {
     const recorded = result === undefined ? { data: UNDEFINED } : toRecorded(result, schema);
     checkSize(recorded.data.byteLength);
     return recorded;
   } catch (error) {
     const reason = error instanceof Error ? error.message : describe(error);
-    throw libraryError(`the step "${step}" failed: its result cannot be stored: ${reason}`);
+    throw libraryError(`its result cannot be stored: ${reason}`);
   }
 }
 

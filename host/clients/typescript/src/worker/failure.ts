@@ -1,71 +1,64 @@
 /** Describes what a handler has thrown. */
 
+import type { Raised, RaisedKind } from "../core/messages.js";
 import { PermanentError } from "../errors.js";
 import { RetryLater } from "../job.js";
-import { endsRun } from "../permanence.js";
+import { endsRun, originOf } from "../permanence.js";
 import { clip, isError, REASON_BYTES_MAX, summaryOf } from "../summary.js";
-import { StepFailedError } from "../workflow/api.js";
-import { HandedOver } from "../workflow/deferrals.js";
-import { isRecorded, isRetried } from "../workflow/failures.js";
+import { CancelledError, StepFailedError } from "../workflow/api.js";
+import { describeCause } from "../workflow/cause.js";
 
 const CAUSES_MAX = 3;
 // In a bundle, this library's frames cannot be told from the handler's, so all are kept.
 const LIBRARY = /^file:\/\/(.*\/)worker\/failure\.js$/.exec(import.meta.url)?.[1];
 
-export interface Failure {
-  /** The text that a call's caller gets. */
-  summary: string;
-  /** The text that a task keeps. It is usually `details`. */
-  reason: string;
-  /** `Type: message` on one line, the handler's stack frames from the innermost, and the causes. */
-  details: string;
-  retry: boolean;
-  /** Whether the failure ends even a run that pauses on failure. */
-  isFinal: boolean;
-  later?: { delay_ms: number; reason: string };
-}
-
-export function failureOf(thrown: unknown): Failure {
+/** `operation` is the step or the child whose own error this is. */
+export function raisedByHandler(thrown: unknown, operation: number | undefined): Raised {
   const summary = summaryOf(thrown);
-  const failure: Failure = {
-    summary,
-    reason: summary,
-    details: summary,
-    retry: true,
-    isFinal: false,
-  };
   try {
-    const isStep = thrown instanceof StepFailedError;
-    const original = isStep ? thrown.cause : thrown;
-    failure.retry = isRetried(thrown);
-    failure.isFinal = endsRun(original);
-    if (original instanceof RetryLater) {
-      // To a node, a delay of 0 means that the worker could not start the job.
-      const delay_ms = original instanceof HandedOver ? 0 : Math.max(original.delayMs, 1);
-      failure.later = { delay_ms, reason: clip(original.reason, REASON_BYTES_MAX) };
-    }
+    if (thrown instanceof RetryLater) return deferralOf(thrown);
 
-    failure.reason = failure.details = fit(
-      isStep && isRecorded(thrown) ? withAdvice(summary, thrown.step) : summary,
-      traceOf(thrown, CAUSES_MAX),
-    );
-    if (isDeliberate(thrown)) {
-      // Programs parse this message, so it keeps its lines and gets nothing appended.
-      failure.reason = failure.summary = clip(String(thrown), REASON_BYTES_MAX);
-    }
+    let kind = kindOf(thrown instanceof StepFailedError ? thrown.cause : thrown);
+    if (operation !== undefined) kind = { operation };
+    else if (thrown instanceof CancelledError) kind = "cancelled";
+    else if (originOf(thrown) === "input") kind = "bad_input";
+
+    if (!isDeliberate(thrown)) return { kind, summary, message: detailsOf(thrown) };
+    // Programs parse this message, so it keeps its lines and gets nothing appended.
+    return { kind, summary: clip(String(thrown), REASON_BYTES_MAX), details: detailsOf(thrown) };
   } catch {
     // Any access to a thrown value can throw, for example through a getter.
+    return { kind: "retryable", summary };
   }
-  return failure;
 }
 
-function withAdvice(summary: string, step: string): string {
-  const argument = /^[\w./-]+$/.test(step) ? step : JSON.stringify(step);
-  return (
-    `${clip(summary, REASON_BYTES_MAX / 4)} (the handler went on after this failure, so it is ` +
-    "recorded and the step is not repeated; to run it again, use " +
-    `\`quorate task retry ID --from ${argument}\`)`
-  );
+/** `shown` is the value that was `thrown`, or a copy without its secrets. */
+export function raisedByStep(shown: unknown, thrown: unknown): Raised {
+  const texts = { summary: summaryOf(shown), message: detailsOf(shown), cause: describeCause(shown) };
+  try {
+    return thrown instanceof RetryLater ? deferralOf(thrown) : { kind: kindOf(thrown), ...texts };
+  } catch {
+    return { kind: "retryable", ...texts };
+  }
+}
+
+/** `Type: message` on one line, the handler's stack frames from the innermost, and the causes. */
+export function detailsOf(thrown: unknown): string {
+  const summary = summaryOf(thrown);
+  try {
+    return fit(summary, traceOf(thrown, CAUSES_MAX));
+  } catch {
+    return summary;
+  }
+}
+
+function kindOf(thrown: unknown): RaisedKind {
+  if (!(thrown instanceof PermanentError)) return "retryable";
+  return endsRun(thrown) ? "permanent" : "needs_repair";
+}
+
+function deferralOf({ delayMs, reason }: RetryLater): Raised {
+  return { kind: { retry_later: delayMs }, summary: clip(reason, REASON_BYTES_MAX) };
 }
 
 /** Whether this is a `PermanentError` that the program has made, and not this library. */

@@ -4,14 +4,14 @@ import { Readable } from "node:stream";
 import { setImmediate } from "node:timers/promises";
 import { types } from "node:util";
 
-import { waitAtMost } from "../time.js";
-import { encode } from "../values.js";
-import type { Output } from "./output.js";
+import { checkSize, encode } from "../values.js";
+import type { Attempt } from "./attempt.js";
 
-// Nothing is sent while a generator blocks the event loop. So the worker waits for the delivery of
-// the first parts, and of those that follow a blocking step, before it asks for the next part.
-const AWAITED_PARTS = 4;
-const DELIVERY_WAIT_MS = 200;
+// Commands leave at the end of a turn of the event loop, which a generator may block. So its first
+// parts, and those that follow a blocking step, are sent before it is asked for the next.
+const URGENT_PARTS = 4;
+// After this many bytes, a call's generator asks whether its reader keeps up.
+const WINDOW_BYTES = 256 << 10;
 // The time for which a generator may run before it yields to the event loop.
 const SLICE_MS = 10;
 
@@ -23,8 +23,8 @@ export function isStreamed(value: unknown): value is Parts {
   return types.isGeneratorObject(value) || Symbol.asyncIterator in value;
 }
 
-/** Writes every part to `output`. Closes the generator if the job is cancelled or a part is bad. */
-export async function drain(parts: Parts, output: Output, signal: AbortSignal): Promise<void> {
+/** Writes every part to the output. Closes the generator if the job is cancelled or a part is bad. */
+export async function drain(parts: Parts, { port, abort: { signal } }: Attempt): Promise<void> {
   const iterator = Symbol.asyncIterator in parts ? parts[Symbol.asyncIterator]() : parts;
   let closing: Promise<unknown> | undefined;
   const close = () => {
@@ -33,20 +33,34 @@ export async function drain(parts: Parts, output: Output, signal: AbortSignal): 
     closing ??= (async () => iterator.return?.(undefined))().catch(() => undefined);
   };
   signal.addEventListener("abort", close);
+
+  let urgent = URGENT_PARTS;
+  let yieldedAt = performance.now();
+  let bytes = 0;
+  let windowEnd = WINDOW_BYTES;
   try {
-    for (let awaited = AWAITED_PARTS, yieldedAt = performance.now(); ;) {
+    for (;;) {
       signal.throwIfAborted();
       const started = performance.now();
       const pending = iterator.next();
-      if (performance.now() - started >= SLICE_MS) awaited = AWAITED_PARTS;
+      if (performance.now() - started >= SLICE_MS) urgent = URGENT_PARTS;
       const { value, done } = await pending;
       signal.throwIfAborted();
-      await output.write(encodePart(value));
+
+      const part = encodePart(value);
+      bytes += part.byteLength;
+      checkSize(bytes);
+      if (part.byteLength > 0) port.send({ output: port.attach(part) });
       if (done) return;
-      if (awaited-- > 0) await waitAtMost(DELIVERY_WAIT_MS, output.flush());
-      if (performance.now() - yieldedAt < SLICE_MS) continue;
-      await setImmediate();
-      yieldedAt = performance.now();
+
+      if (urgent-- > 0) port.flush();
+      if (bytes >= windowEnd) {
+        windowEnd = bytes + WINDOW_BYTES;
+        await port.hold(port.request((request) => ({ await_space: request })));
+      } else if (performance.now() - yieldedAt >= SLICE_MS) {
+        await port.hold(setImmediate());
+        yieldedAt = performance.now();
+      }
     }
   } catch (error) {
     close();

@@ -2,10 +2,10 @@
 
 import type { WorkerOptions } from "../options.js";
 import type { Profile } from "../routing.js";
-import type { Registered } from "./handlers.js";
+import type { Handlers } from "./handlers.js";
 
 export interface Definition {
-  handlers: ReadonlyMap<string, Registered>;
+  handlers: Handlers;
   options: WorkerOptions;
   profile: Profile;
 }

@@ -1,13 +1,12 @@
 /** A worker's metrics: checks them, collects them and reports them. */
 
 import { invalid, isPlainObject } from "../checks.js";
-import { ConflictError, QuorateError } from "../errors.js";
+import { QuorateError } from "../errors.js";
 import type { WorkerOptions } from "../options.js";
 import { describe } from "../problems.js";
 import type { Metrics } from "../records.js";
 import { sleep } from "../time.js";
-import type { Link } from "./link.js";
-import type { Agent } from "./protocol.js";
+import type { Runner } from "./runner.js";
 
 // The API's limits.
 const METRICS_MAX = 16;
@@ -17,10 +16,6 @@ const STALE_AFTER_MS = 10_000;
 
 // The time between reports.
 const PERIOD_MS = 1_000;
-// The time between checks for a registration, so that a policy soon has a new worker's metrics.
-const UNREGISTERED_PAUSE_MS = 50;
-// The time for one report. A node dates values by their arrival, so a late one would look fresh.
-const TIMEOUT_MS = 2_000;
 
 /** Returns a copy for the API, in which a value that is not finite is `null`. */
 function checked(metrics: unknown): Metrics {
@@ -77,19 +72,15 @@ export class MetricsReporter {
   readonly #logged = new Set<string>();
 
   constructor(
-    private readonly link: Link,
+    private readonly runner: Runner,
     private readonly source: MetricsSource,
   ) {}
 
   /** Reports until `signal` aborts, and then throws its reason. */
-  async run(registration: () => Agent | undefined, signal: AbortSignal): Promise<never> {
+  async run(signal: AbortSignal): Promise<never> {
     for (;;) {
-      while (!registration()) await sleep(UNREGISTERED_PAUSE_MS, signal);
-
       const metrics = await this.#collect(signal);
-      // The worker may have registered again while the callback ran.
-      const agent = registration();
-      if (metrics && agent) await this.#send(agent, metrics, signal);
+      if (metrics) this.runner.send({ metrics });
       await sleep(PERIOD_MS, signal);
     }
   }
@@ -112,23 +103,10 @@ export class MetricsReporter {
     }
   }
 
-  async #send({ id, incarnation }: Agent, metrics: Metrics, signal: AbortSignal): Promise<void> {
-    const request = { signal, timeoutMs: TIMEOUT_MS, repeatable: false };
-    try {
-      await this.link.tell(`/v1/agents/${id}/metrics`, { incarnation, metrics }, request);
-    } catch (error) {
-      // A conflict means that the registration has ended, which the poll handles.
-      if (signal.aborted || error instanceof ConflictError) return;
-
-      const kind = error instanceof QuorateError && !error.transient ? error.code : "transient";
-      this.#logOnce(kind, `cannot report metrics: ${describe(error)}`);
-    }
-  }
-
   #logOnce(kind: string, message: string): void {
     if (this.#logged.has(kind)) return;
 
     this.#logged.add(kind);
-    this.link.warn(`${message}; repeats are not logged`);
+    this.runner.warn(`${message}; repeats are not logged`);
   }
 }

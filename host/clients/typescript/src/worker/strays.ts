@@ -1,15 +1,25 @@
-/** Attributes uncaught exceptions and unhandled rejections to the handler that caused them. */
+/** Attributes code, and the errors that it leaves uncaught, to the job and the step that began it. */
 
 import { localContext } from "../async-context.js";
+import type { Try } from "../workflow/tries.js";
 
-/** Returns false to leave the error to Node.js. */
-type Owner = (error: unknown) => boolean;
+export interface Owner {
+  /** Takes an uncaught exception or unhandled rejection. Returns false to leave it to Node.js. */
+  onStray(error: unknown, step: Try | undefined): boolean;
+}
 
-const owners = localContext<Owner>();
+// Each further context would add to the cost of every promise.
+const scopes = localContext<{ owner: Owner; step?: Try }>();
 
-/** Runs `body`, and passes to `owner` what any callback or promise that it starts leaves uncaught. */
-export function owningStrays<T>(owner: Owner, body: () => T): T {
-  return owners.run(owner, body);
+/** Runs `body`, and attributes every callback and promise that it starts. */
+export function runAs<T>(owner: Owner, step: Try | undefined, body: () => T): T {
+  return scopes.run({ owner, step }, body);
+}
+
+/** The try of this owner's step that the caller is in. */
+export function currentStep(owner: Owner): Try | undefined {
+  const scope = scopes.getStore();
+  return scope?.owner === owner ? scope.step : undefined;
 }
 
 let workers = 0;
@@ -25,7 +35,8 @@ export function containStrays(): () => void {
 // A monitor changes nothing by itself, so an error without an owner takes its usual course. Node.js
 // raises an unhandled rejection as an uncaught exception, unless the application listens for it.
 function onUncaught(error: unknown): void {
-  if (!owners.getStore()?.(error)) return;
+  const scope = scopes.getStore();
+  if (!scope?.owner.onStray(error, scope.step)) return;
   // Node.js emits this event next, and ends the process only if the event has no listener.
   process.once("uncaughtException", () => undefined);
 }

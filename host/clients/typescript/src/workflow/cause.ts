@@ -3,12 +3,10 @@
 import { types } from "node:util";
 
 import * as errors from "../errors.js";
-import { stringify } from "../json.js";
+import { parse, stringify } from "../json.js";
 import { endsRun, withOrigin } from "../permanence.js";
 import { classOf } from "../problems.js";
-import type { JournalEntry } from "../records.js";
 import { clip } from "../summary.js";
-import { fromInline } from "../values.js";
 import { CancelledError, ChildFailedError } from "./api.js";
 
 type ErrorClass = new (message: string, kind: never) => Error;
@@ -46,42 +44,32 @@ const SUBCLASSES = [
 
 export type Facts = Record<string, unknown>;
 
-/** `after` is the journal's `seq` when the step failed, which orders the failure in a replay. */
-export function describeCause(
-  thrown: unknown,
-  after: number,
-  messageBytesMax = MESSAGE_BYTES_MAX,
-): string {
+export function describeCause(thrown: unknown, messageBytesMax = MESSAGE_BYTES_MAX): Facts {
   try {
-    if (typeof thrown !== "object" || thrown === null) {
-      return JSON.stringify({ after, ...plainFields({ thrown }) });
-    }
+    if (typeof thrown !== "object" || thrown === null) return plainFields({ thrown });
+
     const fields = plainFields(thrown);
-    if (!(types.isNativeError(thrown) || thrown instanceof Error)) {
-      return JSON.stringify({ after, thrown: fields });
-    }
+    if (!(types.isNativeError(thrown) || thrown instanceof Error)) return { thrown: fields };
 
     const type = clip(String(thrown.name), 256);
     const message = clip(String(thrown.message), messageBytesMax);
     const className = clip(thrown.constructor.name, 256);
     const base = CLASSES.find((Class) => thrown instanceof Class)?.name;
     const ends_run = thrown instanceof errors.PermanentError ? endsRun(thrown) : undefined;
-    return JSON.stringify({ after, type, class: className, base, ends_run, message, fields });
+    return { type, class: className, base, ends_run, message, fields };
   } catch {
     // Any access to a thrown value can throw, for example through a getter.
-    return JSON.stringify({ after });
+    return {};
   }
 }
 
-/** A sandbox sets `apply`, which returns a cause as the journal will have it: without secrets. */
-export const redaction: { apply?(cause: string): Promise<string> } = {};
+/** A sandbox sets `apply`, which returns a cause without its secrets, if it has any. */
+export const redaction: { apply?(cause: string): string | undefined } = {};
 
 /** If a thrown value has a secret of a hosted worker, returns the copy that a replay will get. */
-export async function withoutSecrets(thrown: unknown): Promise<unknown> {
-  const described = describeCause(thrown, 0, SEARCHED_BYTES_MAX);
-  // The request fails only once the attempt is over, when the journal takes no further writes.
-  const redacted = await redaction.apply?.(described).catch(() => undefined);
-  if (redacted === undefined || redacted === described) return thrown;
+export function withoutSecrets(thrown: unknown): unknown {
+  const redacted = redaction.apply?.(JSON.stringify(describeCause(thrown, SEARCHED_BYTES_MAX)));
+  if (redacted === undefined) return thrown;
 
   const copy = restoreCause(JSON.parse(redacted) as Facts);
   if (thrown instanceof Error && copy instanceof Error) {
@@ -107,10 +95,9 @@ function plainFields(thrown: object): Facts {
 }
 
 /** A worker that uses the HTTP protocol may have recorded anything, or nothing. */
-export function factsOf({ value }: JournalEntry): Facts {
+export function factsOf(cause: Uint8Array): Facts {
   try {
-    if (!value || "blob" in value) return {};
-    return Object(JSON.parse(Buffer.from(fromInline(value)).toString())) as Facts;
+    return Object(parse(cause)) as Facts;
   } catch {
     return {};
   }

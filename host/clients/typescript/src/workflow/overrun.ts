@@ -1,5 +1,5 @@
 /**
- * Stops a handler that goes on with its work after a cancel has interrupted it.
+ * Stops a handler that goes on with its loop after a cancel has interrupted it.
  *
  * Every `catch` block gets a `CancelledError`, also one that is only meant for failed steps, and the
  * steps that follow look like a compensation. The cluster ends that after a minute. A loop that
@@ -7,54 +7,55 @@
  */
 
 import { onRecognized } from "../copies.js";
+import { libraryError } from "../permanence.js";
+import type { Attempt } from "../worker/attempt.js";
 import type { CancelledError } from "./api.js";
-import { MustPause } from "./failure-mode.js";
-import type { Journal } from "./journal.js";
-import { OVERDUE } from "./notes.js";
-import type { Operation, Wait } from "./operation.js";
+import type { Operation } from "./operation.js";
+import type { Wait } from "./waits.js";
 
 export class Overrun {
   // The series of the entries that the handler had asked for when it was interrupted in a loop.
   #series = new Set<string>();
+  // The further entries of those series, until they have been compared with the journal.
+  #suspects: Operation[] = [];
 
-  constructor(
-    private readonly task: string,
-    private readonly journal: Journal,
-  ) {}
+  constructor(private readonly attempt: Attempt) {}
 
-  onInterrupted(waits: readonly Wait[], asked: Iterable<Operation>): void {
-    if (!waits.some(({ operations }) => operations.some(isNumbered))) return;
-    this.#series = new Set([...asked].filter(isNumbered).map(seriesOf));
-  }
-
-  /** Notices if the handler tests this error's class. */
-  watch(error: CancelledError): void {
+  onInterrupted(wait: Wait, error: CancelledError, asked: readonly Operation[]): void {
     onRecognized(error, "CancelledError", () => this.onAcknowledged());
+    if (this.#series.size > 0 || !wait.operations.some(isNumbered)) return;
+    this.#series = new Set(asked.filter(isNumbered).map(seriesOf));
   }
 
   /** The handler knows of the cancel, so what it begins may be its compensation. */
   onAcknowledged(): void {
     this.#series.clear();
+    this.#suspects = [];
   }
 
-  /** The error with which the run pauses instead of beginning these operations, if any. */
-  refusal(operations: Iterable<Operation>): MustPause | undefined {
-    const isOverdue = this.journal.entries.has(OVERDUE);
-    if (!isOverdue && this.#series.size === 0) return undefined;
+  onAsked(operation: Operation): void {
+    if (this.#series.size === 0 || !operation.isWork) return;
+    if (this.#series.has(seriesOf(operation))) this.#suspects.push(operation);
+  }
 
-    // A step's next try is no further work.
-    const further = [...operations].filter(({ tries }) => tries === 0);
-    const next = isOverdue ? further[0] : further.find((it) => this.#series.has(seriesOf(it)));
-    if (!next) return undefined;
+  /** Call this before anything may begin. If it returns a promise, await that first. */
+  check(): Promise<void> | undefined {
+    return this.#suspects.length > 0 ? this.#refuseNew(this.#suspects.splice(0)) : undefined;
+  }
 
-    const when = isOverdue ? "more than a minute later" : "in the loop that was interrupted";
-    const resume = isOverdue ? "if this is its compensation" : "once the code does";
-    return new MustPause(
-      `the handler went on after its cancel, and would begin "${next.name}" ${when}; a \`catch\` ` +
-        `block must throw a \`CancelledError\` again. Run \`quorate task retry ${this.task}\` ` +
-        `${resume}, or end the run with \`quorate task cancel ${this.task} --grace 0\``,
-      { untilRetry: true },
-    );
+  async #refuseNew(suspects: readonly Operation[]): Promise<void> {
+    const { port, facts } = this.attempt;
+    // The end of the lease reaches the handler through its waits.
+    const journal = await port.request((request) => ({ inspect: { request } })).catch(() => undefined);
+    const next = journal && suspects.find(({ name }) => !Object.hasOwn(journal.entries ?? {}, name));
+    if (!next) return;
+
+    const summary =
+      `the handler went on after its cancel, and would begin "${next.name}" in the loop that was ` +
+      "interrupted; a `catch` block must throw a `CancelledError` again. Run " +
+      `\`quorate task retry ${facts.id}\` once the code does, or end the run with ` +
+      `\`quorate task cancel ${facts.id} --grace 0\``;
+    this.attempt.fail(libraryError(summary), { kind: "after_effect", summary });
   }
 }
 
@@ -63,7 +64,7 @@ function isNumbered({ name }: Operation): boolean {
 }
 
 /** Equal for the entries that one line of a loop makes, such as `mail/1` and `mail/2`. */
-function seriesOf({ name, kind, plan, addition }: Operation): string {
-  const { capabilities } = (addition?.fields ?? {}) as { capabilities?: string[] };
+function seriesOf({ name, kind, request }: Operation): string {
+  const { plan, capabilities } = request;
   return JSON.stringify([name.replace(/\d+/g, "0"), kind, String(plan?.body), capabilities]);
 }

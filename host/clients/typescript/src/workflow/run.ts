@@ -1,175 +1,195 @@
-/** The workflow methods of one attempt. They check their arguments, and wait for the scheduler. */
-
-import { setMaxListeners } from "node:events";
+/** The workflow methods of one attempt. They check their arguments, and wait for the core. */
 
 import { checkSession, duration, invalid, noOtherOptions } from "../checks.js";
-import type { Emitter, StepEvents } from "../events/emitter.js";
-import type { Holder } from "../held.js";
+import type { Span, WorkflowNews } from "../core/messages.js";
 import { stringify } from "../json.js";
 import type { SendOptions, SpawnOptions, StepOptions } from "../options.js";
 import { libraryError } from "../permanence.js";
-import type { JournalEntry } from "../records.js";
-import type { TurnState } from "../session/state.js";
-import { decodeResult } from "../stored/results.js";
 import { checkSubmitOptions, taskFields } from "../submit.js";
-import { encode, Payload } from "../values.js";
-import { CancelledError, type Child, ChildResult, Winner } from "./api.js";
-import type { Engine } from "./engine.js";
-import { MustPause } from "./failure-mode.js";
-import { precedesUpgrade } from "./history.js";
-import type { HeldLease } from "./host.js";
-import { type Addition, Journal } from "./journal.js";
-import { Operation, type Wait } from "./operation.js";
+import { encode } from "../values.js";
+import type { Attempt } from "../worker/attempt.js";
+import { currentStep } from "../worker/strays.js";
+import { CancelledError, type Child, type ChildResult, Winner } from "./api.js";
+import { type Kind, Operation, type Request } from "./operation.js";
 import { OutcomePromise } from "./outcome-promise.js";
-import { type Ends, Scheduler } from "./scheduler.js";
-import type { StateReads } from "./state-reads.js";
-import { currentStep, stepPlan } from "./step.js";
+import { Overrun } from "./overrun.js";
+import { stepRequest } from "./step.js";
+import { Tries } from "./tries.js";
+import { type Need, Wait, Waits } from "./waits.js";
 
 // The API's limit on a name.
 const NAME_BYTES_MAX = 256;
 
-/** An operation's outcome, with the bytes of its value. */
-type Outcome = [Operation, Uint8Array];
-type Needs = Pick<Wait, "needsAll" | "takesFailures" | "isAfterReturn" | "values">;
+type Convert = (met: readonly Operation[]) => unknown;
 
-const ALL: Needs = { needsAll: true, takesFailures: false };
-// Nothing reads these values, so none is fetched.
-const AFTER_RETURN: Needs = { needsAll: true, takesFailures: true, isAfterReturn: true, values: [] };
+/** A child or a promise that the handler has got, which it may pass to `all` or `first`. */
+interface Handle {
+  operation: Operation;
+  wait?: Wait;
+}
 
 export class Run {
-  readonly #journal: Journal;
-  readonly #scheduler: Scheduler;
+  readonly tries: Tries;
+  readonly #waits: Waits;
+  readonly #overrun: Overrun;
+  // By their number.
+  readonly #operations: Operation[] = [];
   readonly #names = new Set<string>();
-  // The steps and the attached children, whose outcomes must not go unnoticed.
-  readonly #owned: Operation[] = [];
-  // The children and promises that the handler has got, which it may pass to `all` or `first`.
-  readonly #handles = new WeakMap<object, Operation>();
-  // For each promise, a function that sets its wait aside until the handler looks at the promise.
-  readonly #setAside = new WeakMap<object, () => void>();
+  readonly #handles = new WeakMap<object, Handle>();
+  // The number of operations when the handler was last quiet.
+  #seenCount = 0;
+  #isCancelling = false;
+  // What a handler that has ended waits for. It is tested whenever the branches are quiet.
+  #windDown?: { isOver(): boolean; resolve(): void };
 
-  constructor(
-    engine: Engine,
-    private readonly lease: HeldLease,
-    signal: AbortSignal,
-    emitter: Emitter,
-    reads: StateReads,
-    private readonly locks: Holder,
-    ends: Ends,
-  ) {
-    const lost = new AbortController();
-    setMaxListeners(0, lost.signal);
-    this.#journal = new Journal(engine, lease, lost.signal, emitter, {
-      onChanged: (entries) => this.#scheduler.onChanged(entries),
-      onFailed: (error) => this.#scheduler.rejectAll(error),
-      hasExecutingStep: () => this.#scheduler.hasExecutingStep,
-      onNoSpace: (deferral) => this.#scheduler.stop(deferral),
-    });
-    this.#scheduler = new Scheduler(this.#journal, lease, emitter, reads, ends);
-
-    const stop = () => {
-      // A renewal may learn of the suspension before the write's answer arrives.
-      if (this.#journal.isSuspending) this.#scheduler.onSuspended();
-      lost.abort(signal.reason);
-      this.#scheduler.onLeaseEnded(signal.reason);
-    };
-    if (signal.aborted) stop();
-    else signal.addEventListener("abort", stop);
+  constructor(private readonly attempt: Attempt) {
+    this.tries = new Tries(attempt);
+    this.#waits = new Waits(attempt, this.tries);
+    this.#overrun = new Overrun(attempt);
   }
 
-  get isCancelling(): boolean {
-    return this.#scheduler.cancellation.hasInterrupted;
-  }
-
-  /** Like `isCancelling`, when the handler itself asks. */
+  /** Whether a cancel has interrupted the handler, when the handler itself asks. */
   acknowledgeCancel(): boolean {
-    this.#scheduler.overrun.onAcknowledged();
-    return this.isCancelling;
+    this.#overrun.onAcknowledged();
+    return this.#isCancelling;
   }
 
-  get hasWork(): boolean {
-    const entries = [...this.#journal.entries.values()];
-    return entries.some(({ kind }) => kind === "step" || kind === "child");
+  /** The number of the operation whose error this is. */
+  operationOf(thrown: unknown): number | undefined {
+    return this.#operations.find(({ error }) => error && error === thrown)?.id;
   }
 
-  get isCutShort(): boolean {
-    return this.#scheduler.isCutShort;
+  onNews(news: WorkflowNews, data: Uint8Array): void {
+    const { port } = this.attempt;
+    switch (news.type) {
+      case "try":
+        if (this.#windDown) port.onReaction();
+        return void this.tries.start(this.#operations[news.step] as Operation, news.try);
+      case "abort_try": {
+        const reason = new CancelledError("the step was interrupted by a cancel");
+        return this.tries.abort(this.#operations[news.step] as Operation, reason);
+      }
+      case "cancel_try":
+        // A promise cannot be cancelled, so the function's outcome is still recorded.
+        return;
+      case "outcomes":
+        port.onReaction();
+        return this.#waits.onOutcomes(news.request, news.outcomes, data, this.#operations);
+      case "interrupted": {
+        this.#isCancelling = true;
+        port.onReaction();
+        const interrupted = this.#waits.onInterrupted(news, data);
+        if (interrupted && !news.is_old) this.#overrun.onInterrupted(...interrupted, this.#operations);
+      }
+    }
   }
 
-  /** Reads the journal, unless this attempt has already. */
-  async entries(): Promise<JournalEntry[]> {
-    await this.#journal.load();
-    return [...this.#journal.entries.values()];
+  /** Returns whether the handler waits for the core. */
+  onQuiet(): boolean {
+    const { port } = this.attempt;
+    const checking = this.#overrun.check();
+    if (checking) {
+      void port.hold(checking);
+      return false;
+    }
+
+    if (this.#windDown?.isOver()) {
+      this.#endWindDown();
+      return false;
+    }
+
+    const isWaiting = this.#waits.size > 0 || port.hasRequests;
+    if (isWaiting) this.#seenCount = this.#operations.length;
+    return isWaiting;
   }
 
-  /** Waits for the steps and attached children that a handler which has returned has not awaited. */
-  async awaitForgotten(): Promise<void> {
-    const scheduler = this.#scheduler;
+  onCancelled(reason: unknown): void {
+    this.tries.abortInterruptible(reason);
+    this.#waits.rejectAll(reason);
+    this.#endWindDown();
+  }
+
+  freeze(): void {
+    this.#waits.freeze();
+  }
+
+  /** Waits for what the handler has left behind, and throws the first failure that it has missed. */
+  async onReturned(): Promise<void> {
+    if (this.#isCancelling) return this.#letBranchesCompensate(true);
+    if (this.attempt.isCheck) return;
+
     // A branch that began just before the return, as in `forEach(async ...)`, has lost no race.
-    const forgotten = this.#owned.filter((it) => !it.isAwaited || !scheduler.hasSeen(it));
-    if (forgotten.length === 0 || this.isCancelling || this.lease.isCheck) return;
+    const isForgotten = (it: Operation) => it.id >= this.#seenCount || !it.isAwaited;
+    const forgotten = this.#operations.filter(isForgotten);
+    if (forgotten.length + this.#waits.size > 0) await this.#awaitForgotten(forgotten);
 
-    scheduler.onReturned();
-    if (scheduler.needsJournal) await this.#journal.load();
+    // Like any rejection that nothing handles, this fails the attempt.
+    const unobserved = this.#waits.forgottenFailure();
+    if (unobserved) throw unobserved;
+  }
 
-    const failedStep = await this.#firstFailureOf(forgotten.filter(({ plan }) => plan));
+  async onThrown(): Promise<void> {
+    if (this.#isCancelling) await this.#letBranchesCompensate(false);
+  }
+
+  async #awaitForgotten(forgotten: readonly Operation[]): Promise<void> {
+    const leftBehind = this.#waits.onReturned();
+
+    const failedStep = await this.#firstFailureOf(forgotten.filter(({ kind }) => kind === "step"));
     if (failedStep) throw failedStep;
 
-    const { entries } = this.#journal;
-    const isDue = ({ kind, name }: Operation) =>
-      kind === "child" && !precedesUpgrade(entries.get(name), entries);
+    // The core itself waits for the children that no wait has included.
+    const isDue = ({ kind, request, promises }: Operation) =>
+      kind === "child" && !request.isDetached && promises.length > 0;
     const failedChild = await this.#firstFailureOf(forgotten.filter(isDue));
-    if (!failedChild) return;
+    if (failedChild) {
+      throw libraryError(
+        `${failedChild.message}; the handler has returned without awaiting that child. Run it again ` +
+          `with \`quorate task retry ${this.attempt.facts.id}\`, or await it and catch its failure`,
+      );
+    }
 
-    throw new MustPause(
-      `${failedChild.message}; the handler has returned without awaiting that child. Run it again ` +
-        `with \`quorate task retry ${this.lease.task}\`, or await it and catch its failure`,
-    );
+    // A replay may find the winner of a `Promise.race` recorded before the loser has begun.
+    const haveBegun = () => leftBehind.every(({ wasTried, isSettled }) => wasTried || isSettled);
+    if (!haveBegun()) await this.#until(() => this.#isCancelling || haveBegun());
   }
 
-  async #firstFailureOf(operations: Operation[]): Promise<Error | undefined> {
+  async #firstFailureOf(operations: readonly Operation[]): Promise<Error | undefined> {
     if (operations.length === 0) return undefined;
-    const firstFailure = () => operations.find(({ error }) => error)?.error;
-    return this.#wait(() => operations, AFTER_RETURN, firstFailure);
+
+    const wait = new Wait(operations, "forgotten", (met) => met.find(({ error }) => error)?.error);
+    this.#waits.add(wait);
+    return wait.promise as Promise<Error | undefined>;
   }
 
-  finish(failure?: { error: unknown }): Promise<void> {
-    return this.#scheduler.finish(failure);
+  /** `Promise.all` throws its first `CancelledError` while the other branches still compensate. */
+  #letBranchesCompensate(hasSucceeded: boolean): Promise<void> {
+    const matters = ({ operations }: Wait) =>
+      !hasSucceeded || operations.some(({ kind }) => kind === "step" || kind === "send");
+    const isOver = () => !this.#waits.serveHandler || ![...this.#waits].some(matters);
+    return this.#until(() => isOver() && !this.attempt.port.hasRequests);
   }
 
-  stop(error: unknown): void {
-    this.#scheduler.stop(error);
+  #until(isOver: () => boolean): Promise<void> {
+    const { port } = this.attempt;
+    if (port.cancel) return Promise.resolve();
+
+    port.onReaction();
+    return new Promise((resolve) => (this.#windDown = { isOver, resolve }));
   }
 
-  close(): void {
-    this.#scheduler.close();
+  #endWindDown(): void {
+    this.#windDown?.resolve();
+    this.#windDown = undefined;
   }
 
-  stopForStray(error: unknown, culprit: StepEvents | undefined): boolean {
-    return this.#scheduler.stopForStray(error, culprit);
-  }
-
-  save(state: TurnState): Promise<void> {
-    return this.#scheduler.save(state);
-  }
-
-  onStateRead(): void {
-    this.#scheduler.onStateRead();
-  }
-
-  storeBacklog(): Promise<void> {
-    return this.#journal.storeBacklog();
-  }
-
-  storeLastEvents(): Promise<void> {
-    return this.#journal.storeLast([]);
+  key(name: string): string {
+    return `${this.attempt.facts.key_prefix}${name}`;
   }
 
   step(name: string, body: unknown, options: StepOptions = {}): Promise<unknown> {
-    return this.#one("step", name, () => {
-      const retries = this.lease.stepRetries ?? 0;
-      const plan = stepPlan({ run: this, name }, body, options, retries, this.locks);
-      return new Operation(name, "step", undefined, plan);
-    });
+    const { stepRetries } = this.attempt.registered;
+    return this.#one("step", name, () => stepRequest(body, options, stepRetries));
   }
 
   spawn(
@@ -178,22 +198,19 @@ export class Run {
     input?: unknown,
     options: SpawnOptions = {},
   ): Child {
-    const addition = checked("child", name, (): Addition => {
+    const request = checked("child", name, (): Request => {
       const { detached, ...settings } = options;
-      return { name, kind: "child", detached, ...newTask("spawn", capability, input, settings) };
+      const fields = this.#newTask("spawn", capability, input, settings);
+      const isDetached = Boolean(detached);
+      const entry = { child: { ...fields, is_detached: isDetached } };
+      return { entry, capabilities: capability, isDetached };
     });
-    const operation = new Operation(name, "child", addition);
-    if (this.#scheduler.servesHandler) this.#claim(operation);
-    this.#refuseUnderLock([operation]);
+    if (this.#waits.serveHandler) this.#checkCaller();
+    const operation = this.#ask(name, "child", request);
 
-    const result = () =>
-      this.#wait(
-        () => [operation],
-        ALL,
-        ([one]) => valueOf(one) as ChildResult,
-      );
+    const result = () => this.#wait(() => [operation], "all", only).promise as Promise<ChildResult>;
     const child: Child = { name, then: (...callbacks) => result().then(...callbacks) };
-    this.#handles.set(child, operation);
+    this.#handles.set(child, { operation });
     return child;
   }
 
@@ -207,52 +224,47 @@ export class Run {
     return this.#one("send", name, () => {
       checkSession(capability, session);
       const settings = { ...options, fields: { ...options.fields, session } };
-      const turn = newTask("send", capability, message, settings);
-      return new Operation(name, "step", { name, kind: "step", isSend: true, ...turn });
+      const send = this.#newTask("send", capability, message, settings);
+      return { entry: { send }, capabilities: capability };
     });
   }
 
-  all(awaited: Iterable<unknown>): Promise<unknown[]> {
-    return this.#wait(
-      () => this.#operationsOf(awaited),
-      ALL,
-      (outcomes) => {
-        const failed = outcomes.find(([operation]) => operation.error);
-        if (failed) throw failed[0].error;
-        return outcomes.map(valueOf);
-      },
-    );
+  all(awaited: Iterable<unknown>): Promise<unknown> {
+    const values: Convert = (met) => {
+      const failed = met.find(({ error }) => error);
+      if (failed) throw failed.error;
+      return met.map((operation) => operation.outcome());
+    };
+    return this.#wait(() => this.#handlesOf(awaited).map(operationOf), "all", values).promise;
   }
 
-  allSettled(awaited: Iterable<unknown>): Promise<PromiseSettledResult<unknown>[]> {
-    const settled = (outcome: Outcome): PromiseSettledResult<unknown> =>
-      outcome[0].error
-        ? { status: "rejected", reason: outcome[0].error }
-        : { status: "fulfilled", value: valueOf(outcome) };
-    const needs = { needsAll: true, takesFailures: true };
-    return this.#wait(
-      () => this.#operationsOf(awaited),
-      needs,
-      (all) => all.map(settled),
-    );
+  allSettled(awaited: Iterable<unknown>): Promise<unknown> {
+    const settled = (operation: Operation): PromiseSettledResult<unknown> =>
+      operation.error
+        ? { status: "rejected", reason: operation.error }
+        : { status: "fulfilled", value: operation.outcome() };
+
+    const select = () => this.#handlesOf(awaited).map(operationOf);
+    return this.#wait(select, "settled", (met) => met.map(settled)).promise;
   }
 
   first(awaited: Iterable<unknown>): Promise<unknown> {
     const racers = () => {
-      const listed = listOf(awaited);
-      const operations = this.#operationsOf(listed);
-      if (operations.length === 0) {
+      const handles = this.#handlesOf(awaited);
+      if (handles.length === 0) {
         throw libraryError("`first` needs at least one child, step, signal or sleep");
       }
       // A loser would otherwise suspend the task as soon as the handler awaits anything native.
-      for (const one of listed) this.#setAside.get(one as object)?.();
-      return operations;
+      for (const { wait } of handles) if (wait) this.#waits.setAside(wait);
+      return handles.map(operationOf);
     };
-    return this.#wait(racers, { needsAll: false, takesFailures: false }, ([outcome]) => {
-      const [{ kind, name }, data] = outcome as Outcome;
-      const value = valueOf(outcome);
-      return kind === "child" ? value : new Winner(data, name, value);
-    });
+
+    const winner: Convert = (met) => {
+      const { kind, name, value } = met[0] as Operation;
+      const outcome = only(met);
+      return kind === "child" ? outcome : new Winner(value?.data ?? Buffer.alloc(0), name, outcome);
+    };
+    return this.#wait(racers, "first", winner).promise;
   }
 
   waitForSignal(name: string, options: { timeoutMs?: number } = {}): Promise<unknown> {
@@ -260,156 +272,108 @@ export class Run {
       if (typeof options !== "object") throw invalid("options", "an object", options);
       const { timeoutMs, ...others } = options;
       noOtherOptions("waitForSignal", others);
+
       const timeout_ms = timeoutMs === Infinity ? undefined : duration("timeoutMs", timeoutMs);
-      const fields = { signal: true, timeout_ms };
-      return new Operation(name, "signal", { name, kind: "signal", fields });
+      return { entry: { signal: { timeout_ms } } };
     });
   }
 
   sleep(name: string, ms: number | string): Promise<unknown> {
-    return this.#one("sleep", name, () => {
-      const fields = { sleep_ms: duration("ms", ms ?? NaN) };
-      return new Operation(name, "sleep", { name, kind: "sleep", fields });
-    });
+    return this.#one("sleep", name, () => ({ entry: { sleep: duration("ms", ms ?? NaN) as number } }));
   }
 
   patched(name: string): Promise<unknown> {
-    return this.#one("patch", name, () => new Operation(name, "patch"));
+    return this.#one("patch", name, () => ({ entry: "patch" }));
   }
 
   result(name: string): Promise<unknown> {
-    this.#scheduler.needsJournal = true;
-    return this.#one("dependency", name, () => new Operation(name, "dependency"));
+    return this.#one("dependency", name, () => ({ entry: "dependency" }));
   }
 
-  #one(kind: string, name: string, make: () => Operation): Promise<unknown> {
-    let operation: Operation | undefined;
-    const claimed = () => {
-      operation = checked(kind, name, make);
-      this.#claim(operation);
-      return [operation];
-    };
-    const promise = this.#wait(claimed, ALL, ([outcome]) => valueOf(outcome));
-    if (operation) this.#handles.set(promise, operation);
-    return promise;
+  #one(kind: Kind, name: string, make: () => Request): Promise<unknown> {
+    const wait = this.#wait(() => [this.#ask(name, kind, checked(kind, name, make))], "all", only);
+
+    const [operation] = wait.operations;
+    if (operation) this.#handles.set(wait.promise, { operation, wait });
+    return wait.promise;
   }
 
-  #wait<T>(select: () => Operation[], needs: Needs, convert: (all: Outcome[]) => T): Promise<T> {
-    const { promise, resolve, reject } = OutcomePromise.create<T>();
-    const begin = (operations: () => readonly Operation[]): Wait | undefined => {
-      const wait: Wait = {
-        ...needs,
-        operations: [],
-        pending: new Set(),
-        promise: promise as OutcomePromise<unknown>,
-        release: this.#releaser(),
-        repeat: () => void begin(() => wait.operations),
-        reject: (error) => {
-          promise.onAwait = undefined;
-          // Every wait is interrupted, also one that the handler has stopped caring about.
-          if (error instanceof CancelledError) promise.ignoreRejection();
-          reject(error);
-        },
-        resolve: () => {
-          const { met = [], values = [] } = wait;
-          promise.onAwait = undefined;
-          try {
-            resolve(convert(met.map((one, index) => [one, values[index] as Uint8Array])));
-          } catch (error) {
-            reject(error);
-          }
-        },
-      };
-
-      try {
-        if (this.#scheduler.servesHandler || needs.isAfterReturn) {
-          this.#journal.check();
-          wait.operations = operations();
-        }
-      } catch (error) {
-        return void reject(error);
+  /** An error of `select` rejects the wait's promise. */
+  #wait(select: () => Operation[], need: Need, convert: Convert): Wait {
+    let operations: Operation[] = [];
+    try {
+      if (this.#waits.serveHandler) {
+        this.#checkCaller();
+        operations = select();
       }
-
-      if (!needs.isAfterReturn) this.#guardAgainstLocks(wait);
-      this.#scheduler.addWait(wait);
-      return wait;
-    };
-
-    const wait = begin(() => {
-      this.#check();
-      return select();
-    });
-    this.#setAside.set(promise, () => {
-      if (!wait || promise.isObserved || !this.#scheduler.removeWait(wait)) return;
-      promise.whenObserved(wait.repeat);
-    });
-    return promise;
-  }
-
-  /** The handler may be under a lock now, or when it awaits the promise. */
-  #guardAgainstLocks({ operations, promise }: Wait): void {
-    this.#refuseUnderLock(operations);
-    promise.onAwait = () => {
-      if (this.#refuseUnderLock(operations)) this.#scheduler.abandon([{ release: this.#releaser() }]);
-    };
-  }
-
-  /** Stops the attempt, and returns true, if the caller holds a lock outside a step. */
-  #refuseUnderLock(operations: readonly Operation[]): boolean {
-    const [lock] = this.locks.held();
-    const work = lock && operations.find(({ isWork }) => isWork);
-    if (!work) return false;
-
-    const refusal = new MustPause(
-      `the ${work.kind} "${work.name}" is under the lock "${lock.name}", which a wait, a failure or ` +
-        "a deploy would release while the replay keeps what was read under it; take the lock " +
-        "inside one step, or use a session or an ordered quota",
-    );
-    if (this.#scheduler.servesHandler) this.#scheduler.stop(refusal);
-    return true;
-  }
-
-  /** Returns a function that releases the locks that the caller is under now. */
-  #releaser(): () => void {
-    const held = this.locks.held();
-    return () => held.forEach((lock) => lock.abandon());
-  }
-
-  #check(): void {
-    this.#journal.check();
-    const step = currentStep.getStore();
-    if (step?.run === this) {
-      throw libraryError(
-        `the step "${step.name}" calls a workflow method, which a replay would skip; ` +
-          "call it in the handler",
-      );
+    } catch (error) {
+      const refused = new Wait([], need, convert);
+      refused.reject(error);
+      return refused;
     }
+
+    const wait = new Wait(operations, need, convert);
+    this.#waits.add(wait);
+    return wait;
   }
 
-  #claim(operation: Operation): void {
-    this.#check();
-    const { name, kind, plan, addition } = operation;
+  #checkCaller(): void {
+    const { cancel } = this.attempt.port;
+    if (cancel) throw cancel.reason;
+
+    const step = currentStep(this.attempt);
+    if (!step) return;
+    throw libraryError(
+      `the step "${step.name}" calls a workflow method, which a replay would skip; ` +
+        "call it in the handler",
+    );
+  }
+
+  #ask(name: string, kind: Kind, request: Request): Operation {
+    const operation = new Operation(this.#operations.length, name, kind, request);
+    if (!this.#waits.serveHandler) return operation;
+
     if (operation.isWork) {
       if (this.#names.has(name)) {
         throw libraryError(`the name "${name}" is used twice; in a loop, add the index`);
       }
       this.#names.add(name);
     }
+    this.#operations.push(operation);
+    this.#overrun.onAsked(operation);
 
-    if (plan || (kind === "child" && !addition?.detached)) this.#owned.push(operation);
-    this.#scheduler.add(operation);
+    const { port, locks } = this.attempt;
+    const is_eager = kind === "send" || undefined;
+    port.send({ ask: { name, entry: request.entry, is_eager, lock: locks.held()[0]?.name } });
+    port.onReaction();
+    return operation;
   }
 
-  #operationsOf(awaited: Iterable<unknown>): Operation[] {
-    const listed = listOf(awaited);
+  /** Copies a child or a turn, because the handler may change its arguments before they are sent. */
+  #newTask(
+    method: string,
+    capability: string | readonly string[],
+    input: unknown,
+    settings: SendOptions,
+  ): { task: object; input: Span } {
+    if ("key" in settings) noOtherOptions(method, { key: settings.key });
+    checkSubmitOptions(method, settings);
+
+    const { data, contentType } = encode(input);
+    const task = stringify({ content_type: contentType, ...taskFields(capability, settings) });
+    return { task: JSON.parse(task) as object, input: this.attempt.port.attach(data) };
+  }
+
+  #handlesOf(awaited: Iterable<unknown>): Handle[] {
+    const listed = Symbol.iterator in Object(awaited) ? [...awaited] : [undefined];
     // The outcome of each promise reaches the handler through this wait.
     for (const one of listed) {
       if (one instanceof OutcomePromise) one.ignoreRejection();
       else if (one instanceof Promise) one.catch(() => undefined);
     }
 
-    const operations = listed.flatMap((one) => this.#handles.get(one as object) ?? []);
-    if (operations.length === listed.length) return operations;
+    const handles = listed.flatMap((one) => this.#handles.get(one as object) ?? []);
+    if (handles.length === listed.length) return handles;
     throw libraryError(
       "expected a list of what this job's `spawn`, `step`, `waitForSignal` and `sleep` have " +
         "returned, for valid arguments",
@@ -417,32 +381,12 @@ export class Run {
   }
 }
 
-/** Copies a child or a turn, because the handler may change its arguments before they are sent. */
-function newTask(
-  method: string,
-  capability: string | readonly string[],
-  input: unknown,
-  settings: SendOptions,
-): Pick<Addition, "fields" | "data"> {
-  if ("key" in settings) noOtherOptions(method, { key: settings.key });
-  checkSubmitOptions(method, settings);
-
-  const { data, contentType } = encode(input);
-  const task = stringify({ content_type: contentType, ...taskFields(capability, settings) });
-  return { fields: JSON.parse(task) as object, data: Buffer.from(data) };
+function only([operation]: readonly Operation[]): unknown {
+  return operation?.outcome();
 }
 
-function listOf(awaited: Iterable<unknown>): unknown[] {
-  return Symbol.iterator in Object(awaited) ? [...awaited] : [undefined];
-}
-
-function valueOf(outcome: Outcome | undefined): unknown {
-  const [{ name, kind, plan, addition, entry, error, isPatched }, data] = outcome as Outcome;
-  if (error) throw error;
-  if (plan) return decodeResult(name, { data, types: entry?.types }, plan.schema);
-  if (kind === "child") return new ChildResult(data, name, entry?.task ?? "");
-  if (kind === "patch") return isPatched;
-  return kind === "sleep" || addition?.isSend || entry?.timed_out ? undefined : new Payload(data);
+function operationOf({ operation }: Handle): Operation {
+  return operation;
 }
 
 /** Checks a name, and makes bad arguments permanent, because the next attempt would repeat them. */

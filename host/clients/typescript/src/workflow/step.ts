@@ -1,29 +1,28 @@
 /** Checks a step's arguments. */
 
-import { bindContexts, localContext } from "../async-context.js";
+import { bindContexts } from "../async-context.js";
 import { duration, invalid, noOtherOptions } from "../checks.js";
-import type { StepEvents } from "../events/emitter.js";
-import type { Holder } from "../held.js";
 import type { StepOptions } from "../options.js";
 import { checkSchema, type Schema } from "../schema.js";
-import type { StepPlan } from "./operation.js";
+import type { Request } from "./operation.js";
 
-const BACKOFF_DEFAULT_MS = 1_000;
+// The core counts the tries in 32 bits.
+const RETRIES_MAX = 2 ** 32 - 2;
 
-/** The step whose function is running, and the workflow that it belongs to. */
-export const currentStep = localContext<{
-  run: object;
-  name: string;
-  events: StepEvents;
-}>();
+export interface StepPlan {
+  body: (...signal: AbortSignal[]) => unknown;
+  /** Runs `action` in the asynchronous context of the call of `step`. */
+  inContext: (action: () => unknown) => unknown;
+  isInterruptible: boolean;
+  timeoutMs?: number;
+  schema?: Schema;
+}
 
-export function stepPlan(
-  step: { run: object; name: string },
+export function stepRequest(
   body: unknown,
   options: StepOptions & { schema?: Schema },
   retriesDefault: number,
-  handler: Holder,
-): StepPlan {
+): Request {
   const { retries = retriesDefault, backoffMs, timeoutMs, schema, ...rest } = options;
   const { interruptible = false, ...others } = rest;
   noOtherOptions("step", others);
@@ -34,16 +33,17 @@ export function stepPlan(
   }
   if (schema !== undefined) checkSchema("schema", schema);
 
-  return {
+  const step = {
+    retries: Math.min(retries, RETRIES_MAX),
+    backoff_ms: duration("backoffMs", backoffMs),
+    is_interruptible: interruptible,
+  };
+  const plan = {
     body: body as StepPlan["body"],
-    inTry: bindContexts((events: StepEvents, action: () => unknown) =>
-      currentStep.run({ ...step, events }, action),
-    ),
-    handler,
+    inContext: bindContexts((action: () => unknown) => action()),
     isInterruptible: interruptible,
-    retries,
-    backoffMs: duration("backoffMs", backoffMs) ?? BACKOFF_DEFAULT_MS,
     timeoutMs: timeoutMs === Infinity ? undefined : duration("timeoutMs", timeoutMs),
     schema,
   };
+  return { entry: { step }, plan };
 }

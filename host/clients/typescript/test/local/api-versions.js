@@ -1,11 +1,9 @@
 // The responses of current and later nodes, which a proxy stands in for.
 import assert from "node:assert/strict";
 
-import { all, problem, scenario, until } from "./support.js";
+import { all, problem, scenario } from "./support.js";
 
 const TASK = "t0000000000000001";
-// Once a node has sent this header, a response without it counts as that of a proxy.
-const NODE_HEADERS = { "quorate-trace": "0" };
 
 scenario("an error's code is the problem's, or else its kind", async ({ proxy }) => {
   const versions = new Set();
@@ -39,24 +37,9 @@ scenario("`waiting` is sent only if it is given", async ({ proxy }) => {
   await assert.rejects(all(client.tasks({ waiting: "no" })), /`waiting` must be/);
 });
 
-scenario("a job has the fairness key of its lease's field", async ({ proxy, serve }) => {
-  const leases = [
-    {
-      lease: { task: "t1", token: 1, attempt: 1, term_ms: 600_000 },
-      spec: { input: { text: "" }, trace: "0", fairness_key: "field" },
-    },
-  ];
-  const { url } = await proxy((request, response) => {
-    if (request.url.endsWith("/complete")) return response.writeHead(204, NODE_HEADERS).end();
-    if (!request.url.endsWith("/exchange") || leases.length === 0) return false;
-    const work = { leases: leases.splice(0), calls: [], cancelled: [] };
-    return response.writeHead(200, NODE_HEADERS).end(JSON.stringify(work));
-  });
-
-  let key;
-  const worker = serve({ work: (job) => void (key = job.fairnessKey) }, { url });
-  assert.equal(await until(() => key), "field");
-  await worker.stop();
+scenario("a job has its task's fairness key", async ({ client, serve }) => {
+  serve({ work: (job) => job.fairnessKey });
+  assert.equal((await client.run("work", "", { fairnessKey: "tenant" })).text, "tenant");
 });
 
 scenario("a quota with a field of a later release can be set again", async ({ proxy }) => {

@@ -12,24 +12,28 @@ async function assertWaitsWithoutSlot(client, id, reason) {
   assert.equal((await client.run("echo", "other work")).text, "other work");
 }
 
-/** A proxy that refuses the requests whose path or body has `text`, while `isFull`. */
+/** A proxy that refuses the journal writes, or the other requests, that have `text`, while `isFull`. */
 async function limited(proxy, text, kind, detail) {
   const status = kind === "busy" ? 429 : 507;
   const limit = { isFull: true, refusals: 0 };
-  const { url } = await proxy((request, response, body) => {
-    if (!limit.isFull || !(request.url.includes(text) || body.includes(text))) return false;
-    limit.refusals++;
-    return response.writeHead(status).end(JSON.stringify({ ...problem(kind, status), detail }));
-  });
+  const refuses = (request) => limit.isFull && request.includes(text) && ++limit.refusals > 0;
+
+  const onRequest = (request) =>
+    request.kind === "Write" && refuses(request.text) && request.refuse(kind, status, detail);
+  const answer = JSON.stringify({ ...problem(kind, status), detail });
+  const { url } = await proxy(
+    (request, response) => refuses(request.url) && response.writeHead(status).end(answer),
+    { frames: { onRequest } },
+  );
   return Object.assign(limit, { url });
 }
 
 const LARGE = "x".repeat(100_000);
 const LIMITS = [
-  ["session queue or outbox", '"send"', "busy", (job) => job.send("next", "log", "a")],
-  ["table of tasks", '"child"', "busy", (job) => job.spawn("next", "echo")],
+  ["session queue or outbox", "Send", "busy", (job) => job.send("next", "log", "a")],
+  ["table of tasks", "Child", "busy", (job) => job.spawn("next", "echo")],
   ["disk", "/v1/blobs", "busy", (job) => job.spawn("next", "echo", LARGE)],
-  ["memory for journals", '"sleep_ms"', "full", (job) => job.sleep("next", 1)],
+  ["memory for journals", "Sleep", "full", (job) => job.sleep("next", 1)],
 ];
 
 for (const [name, text, kind, next] of LIMITS) {
@@ -73,7 +77,7 @@ scenario("sends wait for space under a cap, and keep their order", async ({ clie
 
 scenario("a step beside a send that finds no space is recorded", async (context) => {
   const { client, serve, proxy } = context;
-  const limit = await limited(proxy, '"send"', "busy", "no space");
+  const limit = await limited(proxy, "Send", "busy", "no space");
   const refused = gate();
   let charges = 0;
   async function work(job) {
@@ -111,7 +115,7 @@ scenario("a step's result is kept until there is space", async (context) => {
 
 scenario("a drain outlasts its timeout while a step's result has no space", async (context) => {
   const { client, serve, proxy } = context;
-  const limit = await limited(proxy, '"charge"', "full", "no space");
+  const limit = await limited(proxy, "charge", "full", "no space");
   let charges = 0;
   const work = (job) => job.step("charge", () => ++charges);
   const old = serve({ work }, { url: limit.url, drainTimeoutMs: 0 });
@@ -129,7 +133,7 @@ scenario("a drain outlasts its timeout while a step's result has no space", asyn
 
 scenario("a running step gets its message once there is space", async (context) => {
   const { client, serve, proxy, warnings } = context;
-  const limit = await limited(proxy, '"send"', "busy", "no space");
+  const limit = await limited(proxy, "Send", "busy", "no space");
   const received = gate();
   async function work(job) {
     const reply = job.step("reply", () => received.opened);

@@ -9,7 +9,7 @@ import { pathToFileURL } from "node:url";
 
 import * as quorate from "quorate";
 
-import { buffered, cluster, fail, paused, scenario, wake } from "./support.js";
+import { cluster, fail, paused, scenario, wake } from "./support.js";
 
 async function loadCopy() {
   const folder = mkdtempSync(join(tmpdir(), "quorate-copy-"));
@@ -54,15 +54,17 @@ scenario("a worker understands another copy", async ({ client, serve, settings }
   assert.equal((await client.run("defer", "", { attempts: 1 })).text, "true");
   assert.equal((await client.run("payload")).text, "bytes");
   const id = await client.submit("locked");
-  assert.match((await paused(client, id)).error, /"go" is under the lock "lock"/);
+  assert.match((await paused(client, id)).error, /`go` is under the lock `lock`/);
 });
 
 scenario("a cause that was recorded under a minified name keeps its class", async (context) => {
-  const { client, serve, proxy } = context;
-  const { url } = await proxy(async (request, response, body) => {
-    if (!body.includes("TimedOutError")) return false;
-    const minified = body.toString().replaceAll("TimedOutError", "A").padEnd(body.length);
-    return (await buffered(request, minified)).send(response);
+  const { client, serve, relay } = context;
+  const { url } = await relay(({ kind, body, text, sendChanged }) => {
+    if (kind !== "Write" || !text.includes("TimedOutError")) return false;
+    for (const { Error: failure } of body.entries.map((entry) => entry.body)) {
+      if (failure) failure.cause = failure.cause.replaceAll("TimedOutError", "A");
+    }
+    return sendChanged();
   });
   async function handler(job) {
     const late = () => fail(new quorate.TimedOutError("late", "timeout"));

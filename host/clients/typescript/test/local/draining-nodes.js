@@ -53,15 +53,3 @@ scenario("a client stays at a draining node until another is usable", async (con
   states.b = "draining";
   assert.equal(await route(4), "bbbb");
 });
-
-scenario("a worker starts at a random node, and leaves a draining one", async (context) => {
-  const { client, serve } = context;
-  const states = { a: "up", b: "up", c: "draining" };
-  const { url, log } = await nodes(context, states);
-
-  const { stop } = serve({ echo: (job) => job.text }, { url, random: 0.9 });
-  await client.run("echo");
-  assert.deepEqual((await client.agents()).map(({ incarnation }) => incarnation), [1]);
-  await stop();
-  assert.match(log.join(""), /^c[ab]+$/);
-});

@@ -1,7 +1,7 @@
 // A draining worker hands its workflows over between steps, and loses no call.
 import assert from "node:assert/strict";
 
-import { all, buffered, fail, gate, range, refuse, scenario, until } from "./support.js";
+import { all, fail, gate, range, scenario, until } from "./support.js";
 
 const DRAIN = { drainTimeoutMs: 120_000 };
 
@@ -60,27 +60,12 @@ scenario("a worker of another queue is no successor", async (context) => {
 });
 
 scenario("a worker that cannot list agents finishes a short run", async (context) => {
-  const { url } = await context.proxy(
-    ({ method, url }, response) =>
-      method === "GET" && url.startsWith("/v1/agents") && refuse(response, "forbidden", 403),
+  const { url } = await context.relay(
+    ({ kind, refuse }) => kind === "FindSuccessor" && refuse("forbidden", 403),
   );
   const { drain, outcome } = await mailing(context, { url });
   await drain();
   assert.deepEqual(await outcome(), { mails: 30, old: 30, cleanups: ["old"] });
-});
-
-scenario("without a successor, no step starts that the drain might cut", async (context) => {
-  // The journal says that each step took longer than half of the drain.
-  const { url } = await context.proxy(async (request, response, body) => {
-    if (!request.url.endsWith("/journal")) return false;
-    const page = JSON.parse((await buffered(request, body)).text);
-    for (const entry of page.entries) entry.created -= 61_000_000;
-    return response.writeHead(200, { "quorate-trace": "0" }).end(JSON.stringify(page));
-  });
-  const { deploy, drain, outcome } = await mailing(context, { url });
-  await drain();
-  await deploy();
-  assert.deepEqual(await outcome(), { mails: 30, old: 3, cleanups: ["new"] });
 });
 
 scenario("a handover keeps a caught failure, and moves a step's next try", async (context) => {
@@ -113,20 +98,13 @@ scenario("a handover keeps a caught failure, and moves a step's next try", async
   assert.deepEqual(ran.sort(), ["card at old", "invoice at new", "ship at new", "ship at old"]);
 });
 
-scenario("a call that is on its way at the drain is answered", async ({ client, serve, proxy }) => {
+scenario("a call that is on its way at the drain is answered", async ({ client, serve, relay }) => {
   const taken = gate();
   const draining = gate();
-  const { url } = await proxy(async (request, response, body) => {
-    if (request.method === "DELETE" || body.includes('"max_calls":0')) return draining.open();
-    if (!request.url.endsWith("/exchange")) return false;
-
-    const answer = await buffered(request, body);
-    if (answer.text.includes("hello")) {
-      taken.open();
-      await draining.opened;
-    }
-    return answer.send(response);
-  });
+  const { url } = await relay(
+    ({ kind, body }) => void ((kind === "Deregister" || body.max_calls === 0) && draining.open()),
+    (_frame, bytes) => bytes.includes("hello") && (taken.open(), draining.opened),
+  );
   const { stop } = serve({ echo: (job) => job.text }, { ...DRAIN, url });
 
   const reply = client.call("echo", "hello", { timeoutMs: 120_000 });

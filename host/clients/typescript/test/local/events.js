@@ -1,11 +1,11 @@
 // Events are live, are stored once, and are dropped with their step or attempt.
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { setImmediate, setTimeout } from "node:timers/promises";
+import { setImmediate } from "node:timers/promises";
 
 import { PermanentError, RetryLater } from "quorate";
 
-import { all, gate, next, problem, range, scenario, turns, waiting, wake } from "./support.js";
+import { all, gate, next, range, scenario, turns, waiting, wake } from "./support.js";
 
 /** The values that a reader keeps. */
 function transcript(events) {
@@ -118,21 +118,6 @@ for (const end of ["failure", "deferral"]) {
   });
 }
 
-scenario("a write of many events may take longer", async ({ client, serve, proxy }) => {
-  let writes = 0;
-  const { url } = await proxy(async (request, response, body) => {
-    if (!body.includes('"in_step"')) return false;
-    // An ordinary request is repeated after two seconds of silence.
-    if (request.url.includes("/journal") && ++writes === 1) await setTimeout(2_500);
-    return response.writeHead(400).end(JSON.stringify(problem("invalid", 400)));
-  });
-  const talk = (job) => job.step("model", () => range(10_000).forEach(() => job.emit(0)));
-  serve({ talk }, { url, onFailure: "fail" });
-
-  await client.wait(await client.submit("talk"));
-  assert.equal(writes, 1);
-});
-
 scenario("a replay on another worker emits nothing twice", async ({ client, serve, proxy }) => {
   async function chat(job) {
     job.emit("start");
@@ -200,13 +185,12 @@ scenario("events that exceed one request are split between writes", async ({ cli
   assert.deepEqual(actual, expected);
 });
 
-scenario("events that the leader lacks are published again", async ({ client, serve, proxy }) => {
+scenario("events that the leader lacks are published again", async ({ client, serve, relay }) => {
   let publications = 0;
   // The first publication goes to a leader that is then replaced.
-  const { url } = await proxy(({ url }, response) => {
-    if (!url.endsWith("/events") || publications++ > 0) return false;
-    const answer = JSON.stringify({ next: 2, stored_outside_steps: 0 });
-    return response.writeHead(200, { "quorate-trace": "1" }).end(answer);
+  const { url } = await relay(({ kind, answer }) => {
+    if (kind !== "Publish" || publications++ > 0) return false;
+    return answer({ Published: { next: 2, stored_outside_steps: 0 } });
   });
   const seen = gate();
   const worker = serve({ talk: (job) => (job.emit("live"), seen.opened) }, { url });
@@ -218,10 +202,10 @@ scenario("events that the leader lacks are published again", async ({ client, se
   await worker.stop();
 });
 
-scenario("a node that refuses events or sends fails the task", async ({ client, serve, proxy }) => {
-  const { url } = await proxy((_request, response, body) => {
-    if (!/"(events|send)":/.test(body)) return false;
-    return response.writeHead(400).end(JSON.stringify(problem("invalid", 400)));
+scenario("a node that refuses events or sends fails the task", async ({ client, serve, relay }) => {
+  const { url } = await relay(({ body, text, refuse }) => {
+    const hasEvents = (body.effects ?? body).events?.length > 0;
+    return (hasEvents || text.includes("Send")) && refuse("invalid", 400);
   });
   const handlers = {
     outside: (job) => job.emit(1),

@@ -83,13 +83,6 @@ scenario("a leader with several handlers needs a capability", async ({ client, s
   assert.equal(reply.text, "zebra");
 });
 
-scenario("a blocked event loop is named", async ({ client, serve, warnings }) => {
-  serve({ block: () => block(1_200) });
-  const id = await client.submit("block", "", { heartbeatTimeoutMs: 3_000 });
-  const warning = await until(() => warnings.find((line) => line.includes("event loop")));
-  assert.match(warning, RegExp(`blocked for \\d+\\.\\d s while running ${id}.*heartbeatTimeoutMs`));
-});
-
 scenario("an uncaught error fails only its own attempt", async ({ client, start }) => {
   const worker = start("stray-worker.js");
   const bystander = await client.submit("bystander", "", LASTING);

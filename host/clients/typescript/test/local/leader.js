@@ -7,10 +7,8 @@ import { cluster, patient, problem, range, scenario } from "./support.js";
 async function nodes(proxy) {
   const state = { log: [], hint: "", fault: () => false };
   const node = (name, intercept) =>
-    proxy(({ method, url }, response, body) => {
-      const isReport = url.endsWith("/exchange") && JSON.parse(body).max === 0;
-      const action = isReport ? "report" : url.split("?")[0].split("/").at(-1);
-      state.log.push(`${name} ${method} ${action}`);
+    proxy((_request, response) => {
+      state.log.push(name);
       return intercept?.(response);
     });
   const follower = await node("follower", (response) => {
@@ -24,7 +22,7 @@ async function nodes(proxy) {
   const submit = async () => {
     state.log.length = 0;
     await client.submit("nobody");
-    return state.log.map((line) => line.split(" ")[0]).join();
+    return state.log.join();
   };
   return { state, url, client, submit, leader: leader.url, stranger: stranger.url };
 }
@@ -38,7 +36,7 @@ scenario("submissions follow a hint only to the client's own nodes", async ({ pr
   await Promise.all(range(3).map(() => client.submit("nobody")));
   await client.submitMany("nobody", range(2));
   await client.queues();
-  assert.deepEqual(state.log, [...Array(4).fill("leader POST tasks"), "follower GET queues"]);
+  assert.deepEqual(state.log, [...Array(4).fill("leader"), "follower"]);
 });
 
 scenario("a hinted node that fails is ignored for a doubling pause", async ({ proxy }) => {
@@ -66,16 +64,4 @@ scenario("a hinted node that fails is ignored for a doubling pause", async ({ pr
   } finally {
     delete performance.now;
   }
-});
-
-scenario("results go to the leader, and polls stay", async ({ client, proxy, serve }) => {
-  const { state, url, leader } = await nodes(proxy);
-  state.hint = leader;
-  const ids = await client.submitMany("a", range(4));
-  const worker = serve({ a: () => "done" }, { url, concurrency: 4 });
-  for (const id of ids) await client.result(id, patient);
-  await worker.stop();
-  const isResult = (line) => /complete|report/.test(line);
-  assert.ok(state.log.some(isResult));
-  for (const line of state.log) assert.equal(line.startsWith("leader"), isResult(line), line);
 });

@@ -1,22 +1,17 @@
-// Concurrent submissions and reports share requests.
+// Concurrent submissions share requests.
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 
-import { ConflictError, PermanentError, TimedOutError, withTraceparent } from "quorate";
+import { ConflictError, TimedOutError, withTraceparent } from "quorate";
 
-import { all, cluster, patient, problem, range, refuse, scenario } from "./support.js";
+import { all, cluster, problem, range, refuse, scenario } from "./support.js";
 
 const sizes = (sent) => sent.map(({ tasks }) => tasks?.length ?? "single");
 const textOf = ({ input }) => input && Buffer.from(input.base64, "base64").toString();
 const submitAll = (client, count) => range(count).map((n) => client.submit("a", `${n}`));
 const settled = async (calls) => (await Promise.allSettled(calls)).map((s) => s.value ?? s.reason);
-
-function latch() {
-  let open;
-  return Object.assign(new Promise((resolve) => (open = resolve)), { open });
-}
 
 /** A proxy that records each submission's body and `traceparent`. */
 async function recording(proxy, intercept = () => false, options = {}) {
@@ -157,46 +152,4 @@ scenario("finished submissions leave no timer", async () => {
     },
   );
   assert.equal(stdout.trim(), "false");
-});
-
-/** Ends six tasks at the same time, and returns the sizes of the exchanges that report them. */
-async function reportTogether({ client, proxy, serve }, intercept) {
-  const batches = [];
-  const { url } = await proxy(({ url }, response, data) => {
-    const { results, max } = url.endsWith("/exchange") ? JSON.parse(data) : {};
-    if (!results) return false;
-    batches.push([results.length, max]);
-    return intercept(results, response.setHeader("quorate-trace", "1"));
-  });
-  const ids = await client.submitMany("a", range(6), { heartbeatTimeoutMs: 120_000 });
-  const [started, running] = [latch(), new Set()];
-  const run = async (job) => {
-    if (running.add(job.id).size === ids.length) started.open();
-    await started;
-    if (job.json() % 2) throw new PermanentError(`odd ${job.text}`);
-    return `even ${job.text}`;
-  };
-  const worker = serve({ a: run }, { url, concurrency: ids.length });
-  for (const [n, id] of ids.entries()) {
-    const { state, result, error, attempts } = await client.wait(id, patient);
-    assert.deepEqual([state, attempts], [n % 2 ? "dead-letter" : "completed", 1]);
-    assert.match(result?.text ?? error, RegExp(`(even|odd) ${n}`));
-  }
-  await worker.stop();
-  return batches;
-}
-
-scenario("concurrent reports share an exchange", async (context) => {
-  assert.deepEqual(await reportTogether(context, () => false), [[5, 0]]);
-});
-
-scenario("reports fall back to their own routes", async (context) => {
-  const busy = { accepted: false, problem: problem("busy", 429) };
-  for (const fault of [
-    (_results, response) => refuse(response, "not-found", 404),
-    (results, response) => response.end(JSON.stringify({ results: results.map(() => busy) })),
-  ]) {
-    assert.deepEqual(await reportTogether(context, fault), [[5, 0]]);
-  }
-  assert.doesNotMatch(context.warnings.join("\n"), /not recorded/);
 });

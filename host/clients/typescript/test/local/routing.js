@@ -5,7 +5,7 @@ import { isDeepStrictEqual } from "node:util";
 
 import { Worker } from "quorate";
 
-import { all, cluster, gate, patient, problem, range, scenario, until } from "./support.js";
+import { all, cluster, gate, patient, range, scenario, until } from "./support.js";
 
 const work = () => "done";
 const numbered = (count, value) => Object.fromEntries(range(count).map((n) => [`n${n}`, value]));
@@ -52,11 +52,9 @@ scenario("a pending metrics callback does not hold up tasks", async ({ client, s
 });
 
 scenario("a failing metrics callback is logged once, and reports nothing", async (tools) => {
-  const { client, serve, proxy, warnings } = tools;
+  const { client, serve, relay, warnings } = tools;
   const sent = [];
-  const { url } = await proxy((request, _response, body) => {
-    if (request.url.endsWith("/metrics")) sent.push(JSON.parse(body).metrics);
-  });
+  const { url } = await relay(({ kind, body }) => void (kind === "Metrics" && sent.push(body[1])));
   let n = 0;
   function metrics() {
     if ([2, 3].includes(++n)) throw new Error(`no GPU at ${n}`);
@@ -75,25 +73,19 @@ scenario("a failing metrics callback is logged once, and reports nothing", async
 });
 
 scenario("a refused report is logged once, and reports fail over", async (tools) => {
-  const { client, serve, proxy, warnings } = tools;
+  const { client, serve, relay, warnings } = tools;
   let refused = 0;
-  let isDown = false;
-  const { url, cut } = await proxy((request, response) => {
-    if (isDown) return response.destroy();
-    if (!request.url.endsWith("/metrics")) return false;
-
-    refused++;
-    return response.writeHead(400).end(JSON.stringify(problem("invalid", 400)));
-  });
+  const { url, close } = await relay(
+    ({ kind, refuse }) => kind === "Metrics" && ++refused > 0 && refuse("invalid", 400),
+  );
 
   serve({ work }, { url: [url, cluster.url], metrics: () => ({ n: 1 }) });
   await until(() => refused >= 2);
   assert.equal((await client.result(await client.submit("work"))).text, "done");
 
-  isDown = true;
-  cut();
+  close();
   await reported(client, { n: 1 });
-  assert.equal(warnings.filter((text) => /report metrics: QuorateError/.test(text)).length, 1);
+  assert.equal(warnings.filter((text) => /report metrics/.test(text)).length, 1);
 });
 
 scenario("the balancer sees the inputs of calls", async ({ client, serve }) => {

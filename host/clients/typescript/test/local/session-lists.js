@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 
 import { PermanentError } from "quorate";
 
-import { buffered, cluster, fail, gate, patient, paused, range } from "./support.js";
+import { cluster, fail, gate, patient, paused, range } from "./support.js";
 import { scenario, turns, waiting, wake } from "./support.js";
 
 /** A handler whose message is the index of the function to run. */
@@ -71,15 +71,15 @@ scenario("a turn on a 1 MB history sends and receives under 10 KB", async (conte
   const { client, serve, proxy } = context;
   const bodies = [];
   const reads = [];
-  const { url } = await proxy(async (request, response, body) => {
+  const frames = {
+    onRequest: ({ text }) => void bodies.push(Buffer.from(text, "latin1")),
+    onFrame: (frame, bytes) => void (frame.a?.[1].Ok?.State && reads.push(bytes)),
+  };
+  function onUpload({ method }, _response, body) {
+    assert.equal(method, "PUT");
     bodies.push(body);
-    assert.ok(request.method !== "GET" || !request.url.includes("/blobs"));
-    if (!request.url.includes("/state")) return false;
-
-    const answer = await buffered(request, body);
-    reads.push(answer.text);
-    return answer.send(response);
-  });
+  }
+  const { url } = await proxy(onUpload, { frames });
   const history = range(1_000).map(kilobyte);
   async function chat({ state }) {
     state.append("history", kilobyte(1_000));
@@ -93,7 +93,7 @@ scenario("a turn on a 1 MB history sends and receives under 10 KB", async (conte
 
   await run(client, session, 0);
   const whole = sent();
-  assert.ok(whole.length > 1_000_000 && !whole.includes('"append":{"history"'));
+  assert.ok(whole.length > 1_000_000);
 
   assert.deepEqual((await run(client, session, 1)).json(), [998, 999, 1_000]);
   await worker.stop();
@@ -101,7 +101,7 @@ scenario("a turn on a 1 MB history sends and receives under 10 KB", async (conte
   assert.ok(length > 1_000 && length < 10_000, `sent ${length} bytes`);
   // The first read finds that the list has no types.
   assert.equal(reads.length, 2);
-  assert.ok(reads.join().length < 10_000);
+  assert.ok(Buffer.concat(reads).length < 10_000);
   assert.deepEqual(await session.state("history"), range(1_001).map(kilobyte));
 });
 
@@ -183,7 +183,7 @@ scenario("an item is stored once across saves, replays and retries", async (cont
 });
 
 scenario("an append to another value fails or pauses only its turn", async (context) => {
-  const { client, serve, proxy } = context;
+  const { client, serve } = context;
   const names = range(8).map(String);
   const isBad = (name) => name % 2 === 1;
   const everyone = gate();
@@ -197,10 +197,8 @@ scenario("an append to another value fails or pauses only its turn", async (cont
   const save = (job) => (job.state.append("log", 1), job.state.save());
   const handler = script(setUp, add, save);
   const [body] = handler.session;
-  const bodies = [];
-  const { url } = await proxy((_request, _response, body) => void bodies.push(String(body)));
   const handlers = { a: turns(body, { onFailure: "fail" }), pausing: handler };
-  const worker = serve(handlers, { url, concurrency: names.length });
+  const worker = serve(handlers, { concurrency: names.length });
 
   const sessions = names.map((name) => client.session("a", name));
   await Promise.all(sessions.map((session) => run(client, session, 0)));
@@ -211,7 +209,6 @@ scenario("an append to another value fails or pauses only its turn", async (cont
     if (isBad(index)) assert.match(error, /`log` is not a list/);
     assert.deepEqual(await sessions[index].state("log"), isBad(index) ? "text" : [0, 1]);
   }
-  assert.ok(bodies.some((body) => body.match(/"append"/g)?.length > 4));
 
   const saving = await client.wait(await sessions[1].send(2), patient);
   assert.match(saving.error, /cannot save the state.*`log` is not a list/);

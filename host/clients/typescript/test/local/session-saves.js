@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 
 import { PermanentError } from "quorate";
 
-import { fail, gate, patient, refuse, scenario, turns, waiting, wake } from "./support.js";
+import { fail, gate, patient, paused, scenario, turns, waiting, wake } from "./support.js";
 
 scenario("a failed turn keeps what it has saved, and nothing else", async ({ client, serve }) => {
   const large = "x".repeat(100_000);
@@ -25,10 +25,11 @@ scenario("a failed turn keeps what it has saved, and nothing else", async ({ cli
 });
 
 scenario("a replay does not replace a later save with an earlier one", async (context) => {
-  const { client, serve, proxy } = context;
+  const { client, serve, relay } = context;
   const saves = [];
-  const { url } = await proxy((_request, _response, body) => {
-    saves.push(...(String(body).match(/\$save\/\d+\/\d+/g) ?? []));
+  const { url } = await relay(({ kind, body }) => {
+    const names = kind === "Write" ? body.entries.map(({ name }) => name) : [];
+    saves.push(...names.filter((name) => name.startsWith("$save/")));
   });
   async function chat(job) {
     for (const stage of ["asked", "paid"]) {
@@ -86,26 +87,29 @@ scenario("a new save is no divergence, and leaves `patched` false", async ({ cli
   assert.equal((await client.result(id, patient)).json(), false);
 });
 
-scenario("a refused save costs no step its result", async ({ client, serve, proxy }) => {
-  const { url } = await proxy(
-    (_request, response, body) => body.includes("$save/") && refuse(response, "invalid", 400),
-  );
+scenario("a refused save costs no step its result", async ({ client, serve, relay }) => {
   const started = gate();
   const refused = gate();
+  const { url } = await relay(
+    ({ text, refuse }) => text.includes("$save/") && (refused.open(50), refuse("invalid", 400)),
+  );
   async function chat(job) {
-    const paid = job.step("pay", () => (started.open(), refused.opened));
+    void job.step("pay", () => (started.open(), refused.opened));
     await started.opened;
     job.state.set("a", 1);
-    const error = await job.state.save().catch((error) => error);
-    refused.open(50);
-    const inStep = await job.step("step", () => job.state.save().catch(({ message }) => message));
-    return [String(error), await paid, inStep];
+    await job.state.save();
   }
-  const worker = serve({ chat: turns(chat) }, { url });
+  serve({ chat: turns(chat) }, { url });
+
   const id = await client.session("chat", "a").send();
-  const [error, paid, inStep] = (await client.result(id, patient)).json();
-  await worker.stop();
-  assert.match(error, /^PermanentError: cannot save the state/);
-  assert.equal(paid, 50);
-  assert.match(inStep, /the step "step" changes the state/);
+  await paused(client, id);
+  assert.equal((await client.journal(id)).find(({ name }) => name === "pay").value.text, "50");
+});
+
+scenario("a step cannot save", async ({ client, serve }) => {
+  const chat = (job) => job.step("step", () => job.state.save().catch(({ message }) => message));
+  serve({ chat: turns(chat) });
+
+  const { text } = await client.result(await client.session("chat", "a").send(), patient);
+  assert.match(text, /the step "step" changes the state/);
 });

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 
 import { PermanentError } from "quorate";
 
-import { all, cluster, problem, range, scenario, schemaOf, turns, waiting } from "./support.js";
+import { all, cluster, range, scenario, schemaOf, turns, waiting } from "./support.js";
 
 /** A handler whose message is the index of the function to run. */
 const script = (...bodies) => turns((job, index) => bodies[index](job));
@@ -88,11 +88,10 @@ scenario("a session holds 16 MiB in one value, and many smaller ones", async (co
   assert.ok(keys.every((key) => stored[key] === values[key]));
 });
 
-scenario("a refused completion fails its turn", async ({ client, serve, proxy }) => {
-  const { url } = await proxy((_request, response, body) => {
-    if (!body.includes('"refused":')) return false;
-    return response.writeHead(400).end(JSON.stringify(problem("invalid", 400)));
-  });
+scenario("a refused completion fails its turn", async ({ client, serve, relay }) => {
+  const { url } = await relay(
+    ({ body, refuse }) => body.effects?.state?.refused !== undefined && refuse("invalid", 400),
+  );
   const refused = (job) => job.state.set("refused", 1);
   const tooMany = (job) => range(4_097).forEach((n) => job.state.set(`${n}`, n));
   const worker = serve({ a: script(refused, tooMany) }, { url, onFailure: "fail" });

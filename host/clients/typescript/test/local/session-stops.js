@@ -4,7 +4,7 @@ import { once } from "node:events";
 
 import { CancelledError, NotFoundError } from "quorate";
 
-import { fail, gate, patient, paused, range, refuse, scenario, shown, turns } from "./support.js";
+import { fail, gate, patient, paused, range, scenario, shown, turns } from "./support.js";
 import { fewRetries, until, waiting, wake } from "./support.js";
 
 const pausing = { onFailure: "pause", concurrency: 32 };
@@ -172,13 +172,11 @@ scenario("a cancel that ends a run at once aborts an interruptible step too", as
   assert.equal((await client.task(id)).state, "cancelled");
 });
 
-scenario("one poll serves all turns, and may fail", async ({ client, serve, proxy }) => {
+scenario("one poll serves all turns, and may fail", async ({ client, serve, relay }) => {
   const polls = [];
-  const { url } = await proxy((request, response, body) => {
-    if (!request.url.startsWith("/v1/tasks:cancelling")) return false;
-    const isFirst = polls.push(JSON.parse(body).ids) === 1;
-    return isFirst && refuse(response, "forbidden", 403);
-  });
+  const { url } = await relay(
+    ({ kind, body, refuse }) => kind === "Cancelling" && polls.push(body) === 1 && refuse("forbidden", 403),
+  );
   const chat = (job) => job.step("model", (signal) => once(signal, "abort"), interruptible);
   const worker = serve({ chat: turns(chat) }, { ...pausing, url });
   const sessions = range(5).map((n) => client.session("chat", `${n}`));

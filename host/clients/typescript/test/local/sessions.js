@@ -4,7 +4,7 @@ import { once } from "node:events";
 
 import { ConflictError, NotFoundError, PermanentError } from "quorate";
 
-import { all, fail, gate, problem, range, scenario, schemaOf } from "./support.js";
+import { all, fail, gate, range, scenario, schemaOf } from "./support.js";
 import { turns, until, waiting, wake } from "./support.js";
 
 async function append(job, message) {
@@ -13,9 +13,9 @@ async function append(job, message) {
 }
 
 scenario("concurrent turns commit their state with no extra request", async (context) => {
-  const { client, serve, proxy } = context;
-  const requests = [];
-  const { url } = await proxy(({ url }, _response, body) => void requests.push(`${url} ${body}`));
+  const { client, serve, relay } = context;
+  const kinds = new Set();
+  const { url } = await relay(({ kind }) => void kinds.add(kind));
   const sessions = range(8).map((n) => client.session("log", `ü/${n} ?`));
   const ids = [];
   for (const n of range(5)) ids.push(...(await Promise.all(sessions.map((it) => it.send(n)))));
@@ -26,8 +26,8 @@ scenario("concurrent turns commit their state with no extra request", async (con
 
   assert.equal((await client.result(ids[0])).text, "ü/0 ?");
   for (const session of sessions) assert.deepEqual(await session.state(), { log: range(5) });
-  assert.ok(requests.some((line) => line.includes('"effects"')));
-  assert.ok(!requests.some((line) => /^\S+\/(state|journal|events)/.test(line)));
+  assert.ok(kinds.has("Finish"));
+  assert.deepEqual(["ReadState", "ReadJournal", "Write", "Publish"].filter((it) => kinds.has(it)), []);
 });
 
 scenario("a session is listed, configured and deleted", async ({ client, serve, settings }) => {
@@ -104,12 +104,11 @@ scenario("a repeated approval does not reach the next turn", async ({ client, se
 });
 
 scenario("a task's sends happen once, in order, also after a 429", async (context) => {
-  const { client, serve, proxy } = context;
+  const { client, serve, relay } = context;
   let refusals = 2;
-  const { url } = await proxy((_request, response, body) => {
-    if (!body.includes('"send"') || refusals-- <= 0) return false;
-    return response.writeHead(429).end(JSON.stringify(problem("busy", 429)));
-  });
+  const { url } = await relay(
+    ({ text, refuse }) => text.includes("Send") && refusals-- > 0 && refuse("busy", 429),
+  );
   const large = "x".repeat(100_000);
   async function sender(job) {
     assert.equal(await job.send("first", "log", "a", large), undefined);
@@ -144,9 +143,9 @@ scenario("a delayed send does not block its session", async ({ client, serve }) 
   assert.equal((await session.info()).open_turns, 1);
 });
 
-scenario("the next turn cancels a cancelled turn's handler", async ({ client, serve, proxy }) => {
+scenario("the next turn cancels a cancelled turn's handler", async ({ client, serve, relay }) => {
   // Without renewals, only the next lease can reveal the cancellation.
-  const { url } = await proxy(({ url }) => url.endsWith("/renew"));
+  const { url } = await relay(({ kind }) => kind === "Renew");
   const started = gate();
   async function chat(job, message) {
     if (message === 2) return (await started.opened).aborted;

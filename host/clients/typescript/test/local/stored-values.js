@@ -120,7 +120,7 @@ scenario("a result that could not be restored is refused with its place", async 
 
   for (const [index, [, text]] of cases.entries()) {
     const { error } = await paused(client, await client.submit("flow", index));
-    assert.ok(error.includes(`"charge" failed: its result cannot be stored: ${text}`), error);
+    assert.ok(error.includes(`\`charge\` failed: its result cannot be stored: ${text}`), error);
   }
 });
 

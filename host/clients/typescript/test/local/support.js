@@ -3,18 +3,20 @@ import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { createServer, request as forward } from "node:http";
-import { after, mock, test } from "node:test";
+import { after, test } from "node:test";
 import { setImmediate, setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 
 import { LocalCluster } from "quorate/testing";
+
+import { relayStream } from "./relay.js";
 
 export const patient = { timeoutMs: 120_000 };
 /** Makes a run pause after few attempts, so that skipping its ten minutes takes few requests. */
 export const fewRetries = { backoffMs: 300_000, backoffMaxMs: 300_000 };
 export const range = (count) => [...Array(count).keys()];
 export const problem = (kind, status) => {
-  return { type: `urn:quorate:problem:${kind}`, status, detail: kind };
+  return { type: `urn:quorate:problem:${kind}`, title: kind, status, detail: kind, next: "" };
 };
 export const next = async (iterator) => (await iterator.next()).value;
 
@@ -135,21 +137,24 @@ export function scenario(title, body) {
   const settings = { ...patient, namespace: `n${++scenarios}` };
   test(title, { timeout: 300_000 }, async (t) => {
     const warnings = [];
+    const stoppers = [];
+    const closers = [];
+    // A worker that has lost its proxy is slow to stop.
+    t.after(async () => {
+      await Promise.all(stoppers.map((stop) => stop())).finally(() => closers.forEach((close) => close()));
+    });
 
     /** Runs a worker in this process. A handler with options is given as a pair. */
-    function serve(handlers, { random = 0, ...options } = {}) {
+    function serve(handlers, options = {}) {
       const logger = { warn: (message) => warnings.push(message) };
       const worker = cluster.worker({ ...settings, logger, drainTimeoutMs: 0, ...options });
       for (const [capability, handler] of Object.entries(handlers)) {
         if (handler.session) worker.session(capability, ...handler.session);
         else worker.task(capability, ...[handler].flat());
       }
-      // This number chooses the URL at which the worker starts.
-      const choice = mock.method(Math, "random", () => random);
       const running = worker.run();
-      choice.mock.restore();
       const stop = () => (worker.stop(), running);
-      t.after(stop);
+      stoppers.push(stop);
       return { name: worker.name, stop, reportMetrics: (metrics) => worker.reportMetrics(metrics) };
     }
 
@@ -166,9 +171,15 @@ export function scenario(title, body) {
       return started;
     }
 
-    /** A proxy for the node. `intercept(request, response, body)` returns true if it has answered. */
-    async function proxy(intercept = () => false, options = {}) {
+    /**
+     * A proxy for the node. `intercept(request, response, body)` returns true if it has answered.
+     * Like nginx, it drops an upgrade, unless it has listeners for the `frames` of a stream.
+     */
+    async function proxy(intercept = () => false, { frames, ...options } = {}) {
+      const streams = new Set();
       const server = createServer(async (request, response) => {
+        delete request.headers.upgrade;
+        delete request.headers.connection;
         const body = Buffer.concat(await all(request));
         if (await intercept(request, response, body)) return;
         const { method, url } = request;
@@ -180,15 +191,30 @@ export function scenario(title, body) {
         upstream.on("error", () => response.destroy()).end(body);
         response.on("close", () => response.writableFinished || upstream.destroy());
       });
+      if (frames) {
+        server.on("upgrade", (request, socket) => {
+          streams.add(socket);
+          void relayStream(cluster.url, request, socket, frames);
+        });
+      }
       await once(server.listen(0, "127.0.0.1"), "listening");
-      t.after(() => (server.close(), server.closeAllConnections()));
+
+      function cut() {
+        server.closeAllConnections();
+        for (const socket of streams) socket.destroy();
+      }
+      const close = () => (server.close(), cut());
+      closers.push(close);
       const url = `http://127.0.0.1:${server.address().port}`;
       const client = cluster.client({ ...settings, url, ...options });
-      return { client, url, cut: () => server.closeAllConnections() };
+      return { client, url, cut, close };
     }
+
+    /** A proxy for a worker's stream. `relayStream` describes the listeners. */
+    const relay = (onRequest, onFrame) => proxy(undefined, { frames: { onRequest, onFrame } });
 
     const skipTime = (ms) => cluster.skipTime(ms, { namespace: settings.namespace });
     const client = cluster.client(settings);
-    await body({ client, serve, start, proxy, warnings, settings, skipTime });
+    await body({ client, serve, start, proxy, relay, warnings, settings, skipTime });
   });
 }

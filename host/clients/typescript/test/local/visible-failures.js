@@ -104,7 +104,7 @@ scenario("a drain logs what it waits for, for up to ten minutes", async (context
 
   const stopped = worker.stop();
   const line = await until(() => warnings.find((text) => text.includes("draining"))).finally(finished.open);
-  const [, seconds] = new RegExp(`for up to (\\d+) s for ${id}`).exec(line);
+  const [, seconds] = new RegExp(`for at most (\\d+) s more: ${id}`).exec(line);
   assert.ok(seconds > 480 && seconds <= 600, line);
 
   await stopped;

@@ -1,34 +1,27 @@
 // A long journal is read once, and its cached copy never hides a change.
 import assert from "node:assert/strict";
 
-import { cluster, patient, range, scenario, waiting, wake } from "./support.js";
+import { patient, range, scenario, waiting, wake } from "./support.js";
 
 // More than a lease carries, so that a wake-up uses the cache.
 const STEPS = 70;
 
-/** A proxy that counts the journal entries in the node's responses. */
-async function countingProxy(proxy, { dropsRefusedRenewals = false } = {}) {
+/** A proxy that counts the journal entries in the node's answers. */
+async function countingRelay(relay, { dropsRenewals = false } = {}) {
   const counted = { entries: 0 };
-  const { url } = await proxy(async ({ method, url, headers }, response, body) => {
-    const mayDrop = dropsRefusedRenewals && url.endsWith("/renew");
-    if (!mayDrop && !url.includes("/journal")) return false;
-    const { authorization, "content-type": type = "application/json" } = headers;
-    const answer = await fetch(cluster.url + url, {
-      method,
-      headers: { authorization, "content-type": type },
-      body: method === "GET" ? undefined : body,
-    });
-    const text = await answer.text();
-    if (mayDrop && !answer.ok) return true;
-    counted.entries += JSON.parse(text).entries?.length ?? 0;
-    return response.writeHead(answer.status, Object.fromEntries(answer.headers)).end(text);
-  });
+  const { url } = await relay(
+    ({ kind }) => dropsRenewals && kind === "Renew",
+    (frame) => {
+      const { Written, Journal } = frame.a?.[1].Ok ?? {};
+      counted.entries += (Written ?? Journal)?.entries.length ?? 0;
+    },
+  );
   return Object.assign(counted, { url });
 }
 
-scenario("300 turns of a loop cost a few entries each", async ({ client, serve, proxy }) => {
+scenario("300 turns of a loop cost a few entries each", async ({ client, serve, relay }) => {
   const TURNS = 300;
-  const received = await countingProxy(proxy);
+  const received = await countingRelay(relay);
   let runs = 0;
   async function loop(job) {
     for (const turn of range(TURNS)) {
@@ -39,7 +32,6 @@ scenario("300 turns of a loop cost a few entries each", async ({ client, serve, 
   const worker = serve({ loop }, { url: received.url });
   const id = await client.submit("loop");
   await client.result(id, { timeoutMs: 280_000 });
-  // The proxy closes first, and a worker that has lost its node is slow to stop.
   await worker.stop();
   assert.equal(runs, TURNS);
 
@@ -50,9 +42,9 @@ scenario("300 turns of a loop cost a few entries each", async ({ client, serve, 
   assert.ok(attempts < TURNS / 4, `the handler started ${attempts} times`);
 });
 
-scenario("a wake-up reads only the changes of a journal", async ({ client, serve, proxy }) => {
+scenario("a wake-up reads only the changes of a journal", async ({ client, serve, relay }) => {
   // A worker caches nothing if a renewal learns of the suspension before the write does.
-  const received = await countingProxy(proxy, { dropsRefusedRenewals: true });
+  const received = await countingRelay(relay, { dropsRenewals: true });
   async function long(job) {
     received.entries = 0;
     await Promise.all(range(STEPS).map((n) => job.step(`step/${n}`, () => n)));

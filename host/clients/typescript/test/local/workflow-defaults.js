@@ -124,10 +124,10 @@ scenario("a compensation outlasts an outage", async ({ client, serve, skipTime }
 });
 
 scenario("a result that cannot be stored waits for an operator", async (context) => {
-  const { client, serve, proxy } = context;
-  const { url } = await proxy((_, response, body) => {
-    const isResult = body.includes('"name":"refused"');
-    return isResult && refuse(response, "invalid", 400);
+  const { client, serve, relay } = context;
+  const { url } = await relay(({ kind, body, refuse }) => {
+    const isResult = kind === "Write" && body.entries.some(({ name }) => name === "refused");
+    return isResult && refuse("invalid", 400);
   });
   const runs = [];
   const results = { unencodable: () => undefined, refused: 1 };
@@ -140,7 +140,7 @@ scenario("a result that cannot be stored waits for an operator", async (context)
   for (const name of Object.keys(results)) {
     const task = await halted(client, await client.submit("pay", name));
     assert.deepEqual([statusOf(task), task.run.until_retry], ["paused", true], name);
-    assert.ok(task.error.includes(`"${name}"`), task.error);
+    assert.ok(task.error.includes(`\`${name}\``), task.error);
   }
   assert.deepEqual(runs, Object.keys(results));
 });
@@ -208,11 +208,7 @@ scenario("a task without a capability needs a worker with one handler", async (c
 });
 
 scenario("a node of the last release is asked for its upgrade", async ({ proxy }) => {
-  const detail = "unknown field `failing`, expected one of `name`, `capabilities`";
-  const { url } = await proxy((_, response, body) => {
-    const problem = { type: "urn:quorate:problem:invalid", status: 400, detail };
-    return body.includes('"failing"') && response.writeHead(400).end(JSON.stringify(problem));
-  });
+  const { url } = await proxy((_, response) => refuse(response, "invalid", 400));
   const worker = cluster.worker({ url }).task("echo", (job) => job.data);
-  await assert.rejects(worker.run(), /needs feature level 28/);
+  await assert.rejects(worker.run(), /upgrade the nodes first/);
 });

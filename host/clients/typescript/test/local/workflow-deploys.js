@@ -47,11 +47,11 @@ scenario("with `patched`, a new step sends one mail, not 21", async ({ client, s
 });
 
 scenario("`checkReplay` reports the deploy that would send 21 mails", async (context) => {
-  const { client, serve, proxy, settings } = context;
+  const { client, serve, relay, settings } = context;
   const id = await runOfOldCode(client, serve);
   const before = [await client.task(id), await client.journal(id)];
-  const methods = new Set();
-  const { url } = await proxy(({ method }) => void methods.add(method));
+  const kinds = new Set();
+  const { url } = await relay(({ kind }) => void kinds.add(kind));
   const check = (handler) =>
     cluster
       .worker({ ...settings, url })
@@ -60,19 +60,19 @@ scenario("`checkReplay` reports the deploy that would send 21 mails", async (con
 
   const effects = [];
   const reason =
-    'it would begin "mail/0" in its past, before it asks for the recorded "file/1"; ' +
+    "it would begin `mail/0` in its past, before it asks for the recorded `file/1`; " +
     "guard the change with `job.patched`";
   assert.deepEqual(await check(inbox(effects, always)), [{ id, capability: "inbox", reason }]);
   assert.deepEqual(await check(inbox(effects, patched)), []);
   assert.deepEqual(await check(inbox(effects, never)), []);
   const [broken] = await check((job) => job.json().missing);
-  assert.match(broken.reason, /no longer asks for the recorded "file\/0", and throws Syntax/);
+  assert.match(broken.reason, /no longer asks for the recorded `file\/0`, and fails: Syntax/);
 
   // This run is about to go on, so its replay reaches a new step.
   assert.deepEqual([await client.task(id), await client.journal(id)], before);
   await client.signal(id, "message/20");
   assert.deepEqual(await check(inbox(effects, patched)), []);
-  assert.deepEqual([effects, [...methods]], [[], ["GET"]]);
+  assert.deepEqual([effects, [...kinds]], [[], ["ReadJournal"]]);
 });
 
 scenario("`checkReplay` gives up on a handler that hangs", async ({ client, serve, settings }) => {
@@ -83,7 +83,7 @@ scenario("`checkReplay` gives up on a handler that hangs", async ({ client, serv
 
   worker.task("pause", () => new Promise(() => {}));
   const [{ reason }] = await worker.checkReplay({ timeoutMs: 1 });
-  assert.match(reason, /did not reach the end of the journal within 1 ms/);
+  assert.match(reason, /did not reach the end of the journal within 1ms/);
 });
 
 /** Renames a step while its run is suspended, and returns the run's end. */
@@ -102,7 +102,7 @@ async function renameStep({ client, serve }, options) {
   await client.signal(id, "go");
   return { effects, task: await halted(client, id) };
 }
-const DIVERGED = /diverged: it would begin "bill" without asking for the recorded "charge"/;
+const DIVERGED = /diverged: it began `bill` without asking for the recorded `charge`/;
 
 scenario("without `strict`, a divergence is one warning", async (context) => {
   const { effects, task } = await renameStep(context, { strict: false });

@@ -72,7 +72,7 @@ scenario("a step that was only tried cannot be skipped", async ({ client, serve,
   const renamed = (job) => job.step("pay", () => effects.push("pay"));
   const guarded = async (job) => (await job.patched("pay")) ? renamed(job) : job.step("charge", () => 1);
   const check = (handler) => cluster.worker(settings).task("order", handler).checkReplay();
-  assert.match((await check(renamed))[0]?.reason ?? "", /the tried "charge"/);
+  assert.match((await check(renamed))[0]?.reason ?? "", /before it asks for .*`charge`/);
   assert.deepEqual(await check(guarded), []);
 
   serve({ order: renamed });

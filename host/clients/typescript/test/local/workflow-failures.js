@@ -8,8 +8,6 @@ import { RetryLater, StepFailedError } from "quorate";
 import { internal } from "./internals.js";
 import { fail, patient, paused, scenario, until, waiting } from "./support.js";
 
-const FAULT = { type: "urn:quorate:problem:internal", status: 500, detail: "a bug" };
-
 scenario("a caught step failure is recorded", async ({ client, serve }) => {
   const caught = [];
   let runs = 0;
@@ -45,7 +43,7 @@ scenario("a redacted step failure is the same in every replay", async ({ client,
     },
   });
 
-  redaction.apply = async (cause) => cause.replaceAll("sk-123", "[redacted]");
+  redaction.apply = (cause) => cause.replaceAll("sk-123", "[redacted]");
   try {
     const id = await client.submit("careful");
     await waiting(client, id, "go");
@@ -89,24 +87,20 @@ scenario("a result that is not JSON reaches no catch", async ({ client, serve })
     },
   });
   const task = await paused(client, await client.submit("careful"));
-  assert.match(task.error, /"map" failed: its result cannot be stored: .*WeakMap/);
+  assert.match(task.error, /`map` failed: its result cannot be stored: .*WeakMap/);
   assert.deepEqual([task.run.until_retry, runs, caught], [true, 1, []]);
 });
 
-scenario("a fault of the cluster fails only the attempt", async ({ client, serve, proxy }) => {
-  let isBroken = true;
-  const { url } = await proxy((request, response) => {
-    if (!isBroken || request.method !== "POST" || !request.url.endsWith("/journal")) return false;
-    response.writeHead(500, { "content-type": "application/problem+json" });
-    return response.end(JSON.stringify(FAULT));
-  });
-  function store(job) {
-    isBroken = job.attempt === 1;
-    return job.step("a", () => job.attempt);
-  }
-  serve({ store }, { url });
-  const id = await client.submit("store", "", { backoffMs: 1 });
-  assert.equal((await client.result(id, patient)).json(), 2);
+scenario("a fault of the cluster repeats no step", async ({ client, serve, relay }) => {
+  let faults = 2;
+  const { url } = await relay(
+    ({ kind, refuse }) => kind === "Write" && faults-- > 0 && refuse("internal", 500),
+  );
+  let runs = 0;
+  serve({ store: (job) => job.step("a", () => ++runs) }, { url });
+
+  assert.equal((await client.run("store", "", patient)).json(), 1);
+  assert.equal(runs, 1);
 });
 
 scenario("an uncaught step failure acts as its cause would", async ({ client, serve }) => {
@@ -175,7 +169,7 @@ scenario("a graceful cancel lets the handler compensate", async ({ client, serve
   await client.signal(id, "confirm");
   assert.equal((await client.wait(id, patient)).state, "cancelled");
   assert.deepEqual(effects, ["book", "refund"]);
-  assert.deepEqual([...places], ['the task was cancelled at "depart"']);
+  assert.deepEqual([...places], ["the task was cancelled at `depart`"]);
 });
 
 scenario("a cancel descends to the children that are attached", async ({ client, serve }) => {

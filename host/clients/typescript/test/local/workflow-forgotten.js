@@ -32,7 +32,7 @@ scenario("a forgotten child that fails pauses its parent", async ({ client, serv
   const id = await client.submit("order");
   const task = await halted(client, id);
   assert.equal(statusOf(task), "paused");
-  assert.match(task.error, /the child "receipt" .* failed: PermanentError: no address/);
+  assert.match(task.error, /the child `receipt` .* failed: PermanentError: no address/);
 
   isFixed = true;
   await client.retry(id);

@@ -38,7 +38,7 @@ for (const [form, hold] of Object.entries(FORMS)) {
       const id = await client.submit("order", kind);
       const task = await halted(client, id);
       assert.equal(statusOf(task), "paused", kind);
-      assert.match(task.error, /"work" is under the lock "account".*one step.*session.*ordered quota/);
+      assert.match(task.error, /`work` is under the lock `account`.*one step.*session.*ordered quota/);
       assert.deepEqual(await client.journal(id), []);
       await hold(client, "account", () => undefined, patient);
     }
@@ -86,7 +86,7 @@ for (const [form, hold] of Object.entries(FORMS)) {
 
     const task = await halted(client, await client.submit("order"));
     assert.deepEqual([statusOf(task), task.run?.until_retry, payments], ["paused", true, 1]);
-    assert.match(task.error, /the step "withdraw" is in doubt: the lock "account" was lost/);
+    assert.match(task.error, /the step `withdraw` .*is in doubt: the lock "account" was lost/);
   });
 }
 
@@ -103,7 +103,7 @@ scenario("a wait from before the lock is not awaited under it", async ({ client,
 
   const task = await halted(client, await client.submit("order"));
   assert.equal(statusOf(task), "paused");
-  assert.match(task.error, /the step "slow" is under the lock "account"/);
+  assert.match(task.error, /`slow` is under the lock `account`/);
   await client.withLock("account", () => undefined, patient);
 });
 
@@ -116,7 +116,7 @@ scenario("a lock that outlives its step counts as the handler's", async ({ clien
 
   const task = await halted(client, await client.submit("order"));
   assert.equal(statusOf(task), "paused");
-  assert.match(task.error, /the step "withdraw" is under the lock "account"/);
+  assert.match(task.error, /`withdraw` is under the lock `account`/);
 });
 
 scenario("a worker may run under a lock", async ({ client, settings }) => {

@@ -76,7 +76,7 @@ for (const [kind, mainPath] of Object.entries(mainPaths)) {
     await wake(client, id, "go");
     const { error } = await paused(client, id);
     assert.deepEqual(effects, ["fallback"]);
-    assert.match(error, /would begin "main", but never asked for "fallback".*native timers/);
+    assert.match(error, /would begin `main`, but never asked for `fallback`.*native timers/);
     assert.equal((await client.tree(id)).tasks.length, 1);
   });
 }

@@ -65,7 +65,7 @@ scenario("a recorded failure says how to retry from its step", async ({ client, 
       }
     },
   });
-  const advice = /the store is down .*`quorate task retry ID --from upload`/;
+  const advice = /the store is down .*`quorate task retry t\w+ --from upload`/;
   const id = await client.submit("publish", "", { backoffMs: 1 });
   assert.match((await paused(client, id)).error, advice);
   isDown = false;

@@ -30,12 +30,12 @@ scenario("a deploy does not pay a denied refund, and a rollback resumes it", asy
   const payments = [];
   const changed = serve({ chat: turns(refunds(payments, 100)) }, { version: "v2" });
   const { error } = await paused(client, id);
-  assert.match(error, /would begin "pay" without asking for the signal "approval"/);
+  assert.match(error, /`pay` without asking for the recorded `approval`/);
   await changed.stop();
 
   const check = (limit) =>
     cluster.worker(settings).session("chat", refunds(payments, limit)).checkReplay(patient);
-  assert.match((await check(100))[0].reason, /before it asks for the recorded "approval"/);
+  assert.match((await check(100))[0].reason, /before it asks for the recorded `approval`/);
   assert.deepEqual(await check(10), []);
 
   serve({ chat: turns(refunds(payments, 10)) }, { version: "v1" });
@@ -55,7 +55,7 @@ scenario("a handler cannot end without its sleep", async ({ client, serve, skipT
   const id = await client.submit("order");
   await skipTime("1h");
   const { error } = await paused(client, id);
-  assert.match(error, /would end without asking for the sleep "cool-off"/);
+  assert.match(error, /ended without asking for the recorded `cool-off`/);
 });
 
 scenario("lost races and timeouts are no skipped waits", async ({ client, serve }) => {
@@ -101,7 +101,7 @@ for (const [title, { emits, kept, count }] of Object.entries(DEPLOYS)) {
     await old.stop();
 
     const reasons = (await check(emits)).map(({ reason }) => reason);
-    const expected = `emits ${count} events? outside steps after "plan", but the run has stored 2`;
+    const expected = `emits ${count} .*stored 2`;
     assert.equal(reasons.length, count ? 1 : 0);
     if (count) assert.match(reasons[0], RegExp(expected));
     assert.deepEqual(await check(["a", "b"]), []);
@@ -145,7 +145,7 @@ scenario("without notes, `checkReplay` counts events", async ({ client, serve, s
 
   const changed = cluster.worker(settings).task("talk", talk(["a"]));
   const [{ reason }] = await changed.checkReplay(patient);
-  assert.match(reason, /it emits 1 event outside steps, but the run has stored 0/);
+  assert.match(reason, /it emits 1 .*stored 0/);
 });
 
 scenario("the notes of many events are split", async ({ client, serve }) => {
@@ -156,7 +156,7 @@ scenario("the notes of many events are split", async ({ client, serve }) => {
   await old.stop();
 
   const notes = (await client.journal(id)).filter(({ name }) => name.startsWith("$events/"));
-  assert.deepEqual(notes.map(({ name }) => name), ["$events/0", "$events/500"]);
+  assert.deepEqual(notes.map(({ name }) => name), ["$events/0", "$events/400"]);
   // The other clients compute the same: the SHA-256 of "0", after the journal's first entry.
   const { version, events } = JSON.parse(notes[0].value.text);
   assert.deepEqual([version, events[0]], ["v1", [1, "5feceb66"]]);

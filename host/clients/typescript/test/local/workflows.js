@@ -192,7 +192,7 @@ scenario("a misused workflow method fails its task for good", async ({ client, s
   const one = () => 1;
   const misuses = [
     [/"a" is used twice/, async (job) => [await job.step("a", one), await job.sleep("a", 1)]],
-    [/"map" failed: its result cannot be stored/, (job) => job.step("map", () => new WeakMap())],
+    [/`map` failed: its result cannot be stored/, (job) => job.step("map", () => new WeakMap())],
     [/"outer" calls a workflow method/, (job) => job.step("outer", () => job.step("inner", one))],
     [/`name` must be/, (job) => job.step("$cancel", one)],
     [/`body` must be a function/, (job) => job.step("a", Promise.resolve())],
@@ -202,8 +202,8 @@ scenario("a misused workflow method fails its task for good", async ({ client, s
     [/no option `key`/, (job) => job.spawn("a", "a", "", { key: "k" })],
     [/expected a list/, (job) => job.all(["a"])],
     [/at least one child/, (job) => job.first([])],
-    [/no dependency "a"/, (job) => job.result("a")],
-    [/cannot write the journal/, (job) => job.sleep("a", 1e15)],
+    [/no completed dependency `a`/, (job) => job.result("a")],
+    [/cannot use the journal/, (job) => job.sleep("a", 1e15)],
   ];
   serve({ misuse: (job) => misuses[job.json()][1](job) }, { onFailure: "fail" });
   for (const [index, [message]] of misuses.entries()) {
@@ -241,5 +241,5 @@ scenario("a name cannot change its kind", async ({ client, serve }) => {
   const id = await client.submit("changed");
   await waiting(client, id, "a");
   await client.signal(id, "a");
-  assert.match((await paused(client, id)).error, /"a" is a signal in the task's journal, not a sleep/);
+  assert.match((await paused(client, id)).error, /`a` is a signal in the journal, not a sleep/);
 });
