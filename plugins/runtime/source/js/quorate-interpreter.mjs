@@ -3,6 +3,7 @@
 import fs from "node:fs";
 import path from "node:path";
 
+import { withoutThread } from "./packaging/library.mjs";
 import { LOWERED, USE_OWN_HELPERS } from "./packaging/lowering.mjs";
 import { INTERPRETER, shimOf } from "./packaging/places.mjs";
 import { propertyTables } from "./packaging/unicode.mjs";
@@ -19,7 +20,7 @@ function librarySource() {
 }
 
 export const extend = ({ plugins, supported }) => ({
-  plugins: [...plugins, nodeModules],
+  plugins: [...plugins, nodeModules, withoutThread],
   supported: { ...supported, ...LOWERED },
   footer: { js: USE_OWN_HELPERS },
   define: {

@@ -1,9 +1,7 @@
 // The interpreter's exports. README.md describes the project.
 
 import "./guest/globals.js";
-import { answerCall } from "./guest/call.js";
 import { loadWorker } from "./guest/load.js";
-import { runTask } from "./guest/task.js";
 
 let worker;
 
@@ -13,8 +11,9 @@ export const working = {
     return { name: "interpreter", capabilities: worker.capabilities };
   },
 
-  async handle(work) {
-    const reply = await (work.kind === "task" ? runTask(worker, work) : answerCall(worker, work));
-    return { tag: "inline", val: reply ?? new Uint8Array() };
+  // The core has the work, and reports its outcome.
+  async handle() {
+    await worker.core.serve();
+    return { tag: "inline", val: new Uint8Array() };
   },
 };

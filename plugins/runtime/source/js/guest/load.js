@@ -1,18 +1,13 @@
 // Evaluates the user's bundle, and takes the worker that it runs.
 
 import * as quorate from "../library/index.ts";
-import { Handlers } from "../library/worker/handlers.ts";
 import { hosting } from "../library/worker/hosting.ts";
-import { redaction } from "../library/workflow/cause.ts";
-import { Link } from "../library/worker/link.ts";
 import { containStrays } from "../library/worker/strays.ts";
 import { crash } from "../target/runtime/starlingmonkey/globals.js";
+import { HostedCore } from "./core.js";
 import { NODE_MODULES } from "./modules.js";
-import { ask, readFile } from "./sandbox.js";
+import { readFile } from "./sandbox.js";
 import { addPropertyTables } from "./unicode.js";
-
-// The node renews the lease, so a blocked event loop does no harm.
-const NO_STALLS = { since: () => false };
 
 // packaging/bundle.mjs describes the script.
 function evaluate() {
@@ -32,9 +27,6 @@ export async function loadWorker() {
   });
   process.off("uncaughtException", crash);
   containStrays();
-  redaction.apply = (cause) => ask("POST", "redact", Buffer.from(cause)).text;
 
-  const client = new quorate.Client({ timeoutMs: options.timeoutMs });
-  const link = new Link(client, NO_STALLS, options.logger ?? console, undefined, true);
-  return { link, handlers: new Handlers(link, handlers), capabilities: [...handlers.keys()] };
+  return { core: new HostedCore(handlers, options.logger ?? console), capabilities: [...handlers.keys()] };
 }

@@ -77,7 +77,7 @@ export async function describeWorker(name, bundled, library) {
   }
 
   const capabilities = [...handlers.keys()];
-  const { pausing, failing } = library.failureLists(handlers);
+  const having = (option) => capabilities.filter((capability) => handlers.get(capability).onFailure === option);
   const { queues, swarms, concurrency } = options;
-  return { entry: name, capabilities, pausing, failing, queues, swarms, concurrency, ...profile };
+  return { entry: name, capabilities, pausing: having("pause"), failing: having("fail"), queues, swarms, concurrency, ...profile };
 }

@@ -12,18 +12,30 @@ export function offline() {
 
 const NO_HTTP = { Agent: class { destroy() {} }, request: offline };
 
-/** Returns the package's exports as `quorate`, and the library's `hosting` and `failureLists`. */
+/** An esbuild plugin that leaves out an external worker's core and its thread. The node runs the core. */
+export const withoutThread = {
+  name: "without-thread",
+  setup(build) {
+    build.onLoad({ filter: /library[\\/]core[\\/]thread-link\.ts$/ }, () => ({
+      contents: `export class ThreadLink {
+        constructor() { throw new Error("a hosted worker cannot run another worker, or check replays"); }
+      }`,
+    }));
+  },
+};
+
+/** Returns the package's exports as `quorate`, and the library's `hosting`. */
 export async function loadLibrary(esbuild) {
   const { outputFiles } = await esbuild.build({
     stdin: {
       contents: `
         export * as quorate from "./index.ts";
-        export { failureLists } from "./worker/handlers.ts";
         export { hosting } from "./worker/hosting.ts";`,
       resolveDir: path.join(INTERPRETER, "library"),
     },
     bundle: true,
     platform: "node",
+    plugins: [withoutThread],
     define: { "import.meta.url": '""' },
     write: false,
   });
