@@ -26,7 +26,8 @@ from compare import Row, percentile, positive, print_table
 from routers import Processes, StartError
 
 _PACED = str(Path(__file__).with_name("paced.py"))
-_CLIENT = Path(__file__).parents[2] / "host/clients/python/src"
+# `run` installs the client there, with an optimised core.
+_CLIENT = Path(sys.prefix).with_name("python")
 _REQUESTS = 4_000
 _CALLERS = 32
 _PER_REQUEST = "CPU µs per 8 KiB request"

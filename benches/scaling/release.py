@@ -53,7 +53,7 @@ class Release:
         package = folder / "node_modules/quorate"
         if not (package / "package.json").exists():
             package.mkdir(parents=True, exist_ok=True)
-            paths = ["Cargo.toml", "LICENSE", "host/clients"]
+            paths = ["Cargo.toml", "LICENSE", "host"]
             source = check_output(["git", "archive", self.commit, *paths], cwd=ROOT)
             check_output(["tar", "-x"], input=source, cwd=folder)
 

@@ -57,9 +57,20 @@ def name_of(node: ast.stmt) -> str:
     return ""
 
 
+def statements(file: Path) -> list[ast.stmt]:
+    """A package imports its names on first use, and lists them under `if TYPE_CHECKING`."""
+    found: list[ast.stmt] = []
+    for node in parse(file).body:
+        if isinstance(node, ast.If) and file.name == "__init__.py":
+            found += node.body
+        else:
+            found.append(node)
+    return found
+
+
 def resolve(file: Path, name: str) -> Definition | None:
     """Finds the definition of a name that a file uses, unless it is outside the package."""
-    for node in reversed(parse(file).body):
+    for node in reversed(statements(file)):
         if name_of(node) == name:
             return Definition(file, name, node)
         if isinstance(node, ast.ImportFrom) and node.level and node.module:

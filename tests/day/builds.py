@@ -46,6 +46,11 @@ def typescript_order(options: Options) -> Path:
         flags += ["--rootDir", "src", "--outDir", "dist"]
         subprocess.run([tsc, *flags, "src/index.ts", "src/order.ts"], cwd=folder, check=True)
 
+        # A checkout of release 0.1.0 has no core.
+        if (script := client / "build.mjs").exists():
+            environment = os.environ | {"NODE_PATH": str(options.cache / "node_modules")}
+            subprocess.run(["node", script, folder / "dist"], env=environment, check=True)
+
         package = folder / "node_modules/quorate"
         package.mkdir(parents=True)
         (folder / "dist/order.js").rename(folder / "order.mjs")
@@ -53,6 +58,7 @@ def typescript_order(options: Options) -> Path:
             (folder / name).rename(package / name)
 
     sources = [_TYPESCRIPT_PAGE, _TYPESCRIPT_TEMPLATE, manifest, client / "src"]
+    sources += [options.clients.parent / "core", *client.glob("core/src")]
     return _cached(options, "typescript", sources, build) / "order.mjs"
 
 

@@ -95,7 +95,7 @@ def checkout(setup: Setup) -> Path:
 def python_environment(setup: Setup) -> Path:
     """A folder with today's wheel in `venv`, and with OpenTelemetry in `otel`."""
     folder = empty_folder(setup.out / "python")
-    prepare(CLIENTS / "build", folder, "python")
+    prepare("env", "QUORATE_CORE=dev", CLIENTS / "build", folder, "python")
     prepare(sys.executable, "-m", "venv", folder / "venv")
 
     pip = folder / "venv/bin/pip"
