@@ -3,11 +3,10 @@
 import re
 
 from ..api import expect
+from ..runs import Run
 from ..table import NEVER_STAYS_STUCK, case
 from ..trial import Job, Trial, Worker
 
-# The handlers that can stop their worker's renewals, through the GIL or the only event loop.
-STALLED = ("python/def", "typescript")
 NEVER_STUCK = "a cancellation kills the handler's process"
 
 
@@ -121,7 +120,7 @@ def task_behind_a_stuck_one_goes_to_an_idle_worker(t: Trial) -> None:
 
 
 @case(each_style=True)
-def blocked_worker_keeps_the_lease_or_names_its_stall(t: Trial) -> None:
+def blocked_worker_keeps_its_lease(t: Trial) -> None:
     """A `def` handler holds the GIL, and any other blocks the thread of its event loop."""
     worker = t.worker()
     job = t.start(timeouts={"heartbeat_ms": 10_000})
@@ -130,11 +129,19 @@ def blocked_worker_keeps_the_lease_or_names_its_stall(t: Trial) -> None:
     job.finish()
     t.serve(Job.finish)
     expect(t.result(job.id, attempts=None), b"done")
-    log = worker.log()
-    if str(t.subject) not in STALLED:
-        assert t.proxy.saw_slow_node or t.task(job.id)["attempts"] == 1, "the lease was lost"
-    else:
-        stalls = re.findall(r"(?im)^.*heartbeat_?timeout.*$", log)
-        assert any(job.id in line for line in stalls), "no warning names the job and the setting"
-    blame = re.findall("did not answer|cannot reach", log)
+    assert t.proxy.saw_slow_node or t.task(job.id)["attempts"] == 1, "the lease was lost"
+
+    blame = re.findall("did not answer|cannot reach", worker.log())
     assert t.proxy.saw_slow_node or not blame, "the log blames a node that answered in time"
+
+
+@case()
+def blocked_step_runs_once(t: Trial) -> None:
+    """The step outlasts its lease's term."""
+    t.worker()
+    run = Run.submit(t, "upload", timeouts={"heartbeat_ms": 10_000})
+    upload = run.step("upload")
+    upload.send("block", 13)
+    upload.finish()
+
+    t.complete(run.step("tidy"), attempts=None if t.proxy.saw_slow_node else 1)

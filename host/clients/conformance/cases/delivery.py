@@ -8,7 +8,6 @@ from ..runs import Run
 from ..table import NO_POLLS, case
 from ..trial import Trial
 
-HTTP_ONLY = "this worker still polls over HTTP"
 NO_WORK: dict[str, list[object]] = {
     name: [] for name in ("results", "replies", "leases", "calls", "cancelled")
 }
@@ -28,7 +27,7 @@ def one_slot_serves_tasks_and_calls_in_turn(t: Trial) -> None:
         answer_call(t)
 
 
-@case(hosted=NO_POLLS, python=HTTP_ONLY, typescript=HTTP_ONLY)
+@case(hosted=NO_POLLS)
 def busy_worker_makes_no_http_request_except_for_blobs(t: Trial) -> None:
     t.worker()
     answer_call(t)
