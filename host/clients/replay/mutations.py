@@ -1,10 +1,8 @@
-"""Edits that put a wrong behaviour into a copy of a client, to prove that the checker finds it."""
+"""Edits that put a wrong behaviour into a copy of the core, to prove that the checker finds it."""
 
 import sys
 from dataclasses import dataclass
 from pathlib import Path
-
-SUFFIXES = {"python": "py", "typescript": "ts", "rust": "rs"}
 
 # The kind of violation that each behaviour must cause.
 VIOLATIONS = {
@@ -71,13 +69,12 @@ TURN_VIOLATIONS = {
 
 @dataclass(frozen=True)
 class Mutation:
-    language: str
     name: str
-    # Each key must occur exactly once in the client's source, in whichever file.
+    # Each key must occur exactly once in the core's source, in whichever file.
     replacements: dict[str, str]
 
     def __str__(self) -> str:
-        return f"{self.language} {self.name}"
+        return self.name
 
     @property
     def violation(self) -> str:
@@ -89,7 +86,7 @@ class Mutation:
 
     def changes(self, source: Path) -> dict[Path, str]:
         """Returns the new text of each changed file. Exits if the source no longer matches."""
-        texts = {path: path.read_text() for path in source.rglob(f"*.{SUFFIXES[self.language]}")}
+        texts = {path: path.read_text() for path in source.rglob("*.rs")}
         changed = {}
         for old, new in self.replacements.items():
             places = [path for path, text in texts.items() for _ in range(text.count(old))]
@@ -107,122 +104,26 @@ class Mutation:
             path.write_text(text)
 
 
-PYTHON = {
-    "call-order": {"(position, self._waits[wait], wait)": "(AT_ONCE, self._waits[wait], wait)"},
-    "early-steps": {
-        "if self._deliver() or not self._waits:": (
-            "if (not self.cancellation.is_pending and self._begin())"
-            " or self._deliver() or not self._waits:"
-        )
-    },
-    "failure-position": {'self.position = after, 1, entry["seq"]': "pass"},
-    "lost-cause": {"causes.restore(facts)": "None"},
-    "late-spawn": {
-        "self.cancellation.interrupt(waits, self._operations.values())": (
-            "self.cancellation.interrupt(waits, self._operations.values());"
-            " [self.stage(one) for one in self._new if one.kind == 'child']"
-        ),
-    },
-    "one-branch-cancel": {
-        "self.cancellation.interrupt(waits, self._operations.values())": (
-            "self.cancellation.interrupt(waits, self._operations.values());"
-            " self._end_wait(waits[0], self.cancellation.error());"
-            " self._arrived += waits[1:]; return self.poke()"
-        ),
-        "self._missed.add(task)": "pass",
-    },
-    "late-result": {"any(map(self.cancellation.is_late, met))": "False"},
-    "unrecorded-step": {"await self._until(lambda: not scheduler.steps.are_running)": "pass"},
-    "abandoned-child": {"children := scheduler.unawaited_children()": "children := []"},
-    "aborted-payment": {"operation.plan.is_interruptible": "True"},
-    "ignored-stop": {"self.steps.abort_interruptible()": "pass"},
-    "forgotten-events": {
-        "self._aborted.update(events)": 'self._aborted.update((one, b"[]") for one, _ in events)'
-    },
-    "dropped-token": {"events = this_try.events": "events = this_try.events[:-1]"},
-    "unstored-token": {"events=this_try.events": "events=this_try.events[1:]"},
-    "trusted-crash": {"operation.has_begun or operation.may_have_run": "operation.has_begun"},
-    "forgotten-doubt": {"if name.startswith(_DOUBT)}": "if False}"},
-    "cancelled-save": {
-        "if save.position < self._marker:": (
-            'if save.position < self._marker or "$cancel" in self._journal.entries:'
-        )
-    },
-    "replayed-save": {"place = self._journal.events.place": "place = self._journal.seq"},
-    "unordered-save": {"await self.read(write)": "await self._read_unordered(write)"},
-    "dead-letter": {"is_abandoned and run.pauses": "False"},
-    "needless-pause": {
-        "if recorded := self._unasked.pop(name, None):": (
-            "if (recorded := self._unasked.get(name)) and recorded.kind not in _WAITS"
-            " and self._unasked.pop(name):"
-        )
-    },
-    "unknown-version": {
-        "parse = partial(shaped, id=int, incarnation=int)": (
-            'self._registration.pop("version", None);'
-            " parse = partial(shaped, id=int, incarnation=int)"
-        )
-    },
-    "hasty-drain": {
-        "return await self._record(operation, step, value, this_try)": (
-            "return self._stop(step, RetryLater(0.001)) if self._gate.is_closed()"
-            " else await self._record(operation, step, value, this_try)"
-        )
-    },
-    "skipped-signal": {
-        "or one.kind not in _WAITS)": 'or one.kind not in _WAITS if one.kind != "signal")'
-    },
-    "skipped-sleep": {
-        "or one.kind not in _WAITS)": 'or one.kind not in _WAITS if one.kind != "sleep")'
-    },
-    "counted-events": {"self._unused = event_notes.Unused(noted)": "pass"},
-    "hashed-events": {"taken = events[: self._counts[place]]": "taken = events[:0]"},
-}
+INTERRUPT = "self.cancellation.interrupt(&place, in_doubt, &mut self.journal);"
+OWN_ENTRY = "if entry.is_from_handler() {"
 
-TYPESCRIPT_INTERRUPT = (
-    "cancellation.interrupt(waits, inDoubt, this.#lastWait.among(this.#operations.values()));"
-)
-
-TYPESCRIPT = {
-    "call-order": {"position = operation.position;": "position = AT_ONCE;"},
-    "early-steps": {
-        "if (this.hasEnded || this.#deliver()) return;": (
-            "if (!this.cancellation.isPending) { this.#stage(); this.#startSteps(); }"
-            " if (this.hasEnded || this.#deliver()) return;"
-        )
-    },
-    "failure-position": {"[facts.after, 1, seq]": "[seq, 0, 0]"},
-    "lost-cause": {"= restoreCause(facts);": "= undefined;"},
-    "late-spawn": {
-        TYPESCRIPT_INTERRUPT: (
-            f"{TYPESCRIPT_INTERRUPT} for (const one of this.#new)"
-            ' if (one.kind === "child") this.journal.add(one.addition);'
-        )
-    },
-    "one-branch-cancel": {
-        TYPESCRIPT_INTERRUPT: (
-            f"{TYPESCRIPT_INTERRUPT} this.#onDelivered(cancellation.seq);"
-            " for (const other of waits.slice(1)) this.#waits.register(other);"
-            " this.#waits.remove(waits[0]); waits[0].reject(cancellation.error()); return false;"
-        )
-    },
-    "late-result": {"this.cancellation.isLate(operation)": "false"},
-    "unrecorded-step": {"this.#running.get(operation)?.ended": "undefined"},
-    "abandoned-child": {"forgotten.filter(isDue)": "[]"},
-    "aborted-payment": {"isInterruptible: interruptible,": "isInterruptible: true,"},
-    "trusted-crash": {"this.#isRetracing = isReplay;": "this.#isRetracing = false;"},
-    "dead-letter": {"!failure.isFinal && mode.pausesAt(thrown)": "false"},
-    "skipped-signal": {
-        "countsWaits || !isWait(entry)": '(countsWaits && entry.kind !== "signal") || !isWait(entry)'
-    },
-    "counted-events": {"noted && hasChanged ?": "noted && false ?"},
-}
-
-RUST = {
+REPLACEMENTS = {
     "call-order": {"positions.max()": "positions.max().filter(|_position| false)"},
+    "early-steps": {
+        "self.release_overdue_failures();": (
+            "if !self.cancellation.is_pending() && self.first_new().is_some() { self.begin(); }"
+        )
+    },
     "failure-position": {
         "Position { seq: after, failure: Some(entry.seq) }": (
             "Position { seq: entry.seq.max(after), failure: None }"
+        )
+    },
+    "lost-cause": {"error = error.with_cause(cause.clone());": ""},
+    "late-spawn": {
+        INTERRUPT: (
+            f"{INTERRUPT} for id in self.new.clone()"
+            " { if self.operations[id].is_child() { self.stage(id); } }"
         )
     },
     "one-branch-cancel": {
@@ -231,10 +132,67 @@ RUST = {
             " else { self.waits.offer(id, Offer::Interruption); }"
         )
     },
+    "late-result": {"met().any(|operation| self.cancellation.is_late(operation))": "false"},
+    "unrecorded-step": {" && !self.scheduler.has_running_shared_steps()": ""},
+    "abandoned-child": {"child.is_unawaited_child && !is_old()": "false"},
+    "aborted-payment": {"self.operations[id].options.is_interruptible": "true"},
+    "ignored-stop": {"self.operations[id].options.is_interruptible": "false"},
+    "forgotten-events": {"self.aborted.insert(step.to_owned(), events.clone());": ""},
+    "dropped-token": {
+        "self.buffer.data_of_try(of_try.id).join(": (
+            "self.buffer.data_of_try(of_try.id).split_last().map_or(&[][..], |it| it.1).join("
+        )
+    },
+    "unstored-token": {
+        "for seq in self.tries.remove(&id).unwrap_or_default().seqs {": (
+            "for seq in self.tries.remove(&id).unwrap_or_default().seqs.into_iter().skip(1) {"
+        )
+    },
+    "trusted-crash": {"operation.is_step() && self.is_replay && !self.has_fresh_outcome": "false"},
+    "forgotten-doubt": {"self.in_doubt.insert(step.to_owned());": ""},
+    "cancelled-save": {
+        "if number < self.marker {": (
+            'if number < self.marker || journal.entries().contains_key("$cancel") {'
+        )
+    },
+    "replayed-save": {"self.saves.request(self.place,": "self.saves.request(self.journal.seq(),"},
+    "unordered-save": {
+        " || !self.saves.are_committed(&self.journal)": "",
+        "let is_failure = met()": (
+            "if wait.operations.is_empty() && !self.saves.are_committed(&self.journal) {"
+            " let Some(next) = self.waits.second_ready() else { return true };"
+            " self.waits.delay(id, next); continue; } let is_failure = met()"
+        ),
+        "pub(super) fn skip_first_ready(": (
+            "pub(super) fn second_ready(&self) -> Option<Position> {"
+            " self.ready.iter().map(|it| it.0).find(|it| *it != self.ready.first().unwrap().0) }"
+            " pub(super) fn delay(&mut self, id: WaitId, to: Position) {"
+            " let to = Position { failure: Some(u64::MAX), ..to };"
+            " self.ready.pop_first(); self.ready.insert((to, id));"
+            " self.all.get_mut(&id).unwrap().position = to; }"
+            " pub(super) fn skip_first_ready("
+        ),
+    },
+    "dead-letter": {"failure.pauses() && run.pauses_on_failure()": "false"},
+    "needless-pause": {
+        "if let Some(asked) = self.unasked.remove(name) {": (
+            "if self.unasked.get(name).is_some_and(|it| it.trace != Trace::Wait)"
+            " && let Some(asked) = self.unasked.remove(name) {"
+        )
+    },
+    "unknown-version": {"profile.version.clone_from(version);": ""},
+    "hasty-drain": {
+        "Ok(result) => return self.record_step(id, result, events),": (
+            "Ok(_) if self.wants_handover() => Failure::retry_later(Duration::ZERO),"
+            " Ok(result) => return self.record_step(id, result, events),"
+        )
+    },
+    "skipped-signal": {
+        OWN_ENTRY: "if entry.is_from_handler() && entry.kind != EntryKind::Signal {"
+    },
+    "skipped-sleep": {OWN_ENTRY: "if entry.is_from_handler() && entry.kind != EntryKind::Sleep {"},
+    "counted-events": {"if !has_other_version || covered(notes) != Some(count) {": "if true {"},
+    "hashed-events": {".filter(|it| it.lacks_stand_in())": ".filter(|_it| false)"},
 }
 
-MUTATIONS = [
-    Mutation(language, name, replacements)
-    for language, table in (("python", PYTHON), ("typescript", TYPESCRIPT), ("rust", RUST))
-    for name, replacements in table.items()
-]
+MUTATIONS = [Mutation(name, replacements) for name, replacements in REPLACEMENTS.items()]

@@ -9,19 +9,18 @@ Variables:
                `cargo build --workspace --bins --examples` builds.
   TOOLS        A folder with aiohttp, and with typescript in its node_modules. The default is
                target/linters, which .ci/run fills.
-  CARGO        The program that builds the Rust mutants, in CARGO_TARGET_DIR.
 """
 
 import argparse
 import compileall
 import os
-import re
 import shlex
 import shutil
 import subprocess
 import sys
 import tempfile
-import tomllib
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from .mutations import MUTATIONS, Mutation
@@ -31,42 +30,44 @@ ROOT = HERE.parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target").resolve()
 TOOLS = Path(os.environ.get("TOOLS") or ROOT / "target/linters").resolve()
 QUORATE = Path(os.environ.get("QUORATE") or TARGET / "debug/quorate").resolve()
+MUTANT_TARGET = TARGET / "replay-mutant-target"
 
-SOURCES = {
-    "python": ROOT / "host/clients/python/src/quorate",
-    "typescript": ROOT / "host/clients/typescript/src",
-    "rust": ROOT / "host/core/worker/src",
-}
+CORE = "host/core/worker/src"
+TYPESCRIPT = ROOT / "host/clients/typescript"
 # These are deployed with the client that the binary embeds.
 HOSTED = {"python": HERE / "workers/worker.py", "typescript": HERE / "workers/worker.ts"}
 # The checker stops at its first find, which for most mutants is among the first hundred programs.
 MUTANT_OPTIONS = ["--programs", "2000", "--timeout", "30"]
 
 Command = list[str | Path]
+# Builds a worker in a folder, and returns the command that starts it.
+Builder = Callable[[Path], Command]
 
 
-def python_worker(stage: Path, mutation: Mutation | None) -> Command:
-    shutil.copytree(SOURCES["python"], stage / "quorate")
-    if mutation:
-        mutation.apply(stage / "quorate")
+def python_worker(stage: Path, tree: Path = ROOT) -> Command:
+    """`tree` may be a copy of the repository, which then builds in a target folder of its own."""
+    project = tree / "host/clients/python"
+    environment = os.environ | {"CARGO_TARGET_DIR": str(TARGET if tree == ROOT else MUTANT_TARGET)}
+    subprocess.run([project / "build-core"], env=environment, check=True)
+
+    shutil.copy(project / "src/_quorate_core.abi3.so", stage)
+    shutil.copytree(project / "src/quorate", stage / "quorate")
 
     # Each deploy starts a process, which would otherwise compile the client again.
     compileall.compile_dir(stage, quiet=1)
     return ["env", f"PYTHONPATH={stage}:{TOOLS}", sys.executable, HERE / "workers/worker.py"]
 
 
-def typescript_worker(stage: Path, mutation: Mutation | None) -> Command:
-    shutil.copytree(SOURCES["typescript"], stage / "src")
-    if mutation:
-        mutation.apply(stage / "src")
-
+def typescript_worker(stage: Path) -> Command:
+    shutil.copytree(TYPESCRIPT / "src", stage / "src")
     shutil.copy(HERE / "workers/worker.ts", stage / "src/replay-worker.ts")
     for name in ("package.json", "tsconfig.json"):
-        shutil.copy(SOURCES["typescript"].parent / name, stage)
+        shutil.copy(TYPESCRIPT / name, stage)
     (stage / "node_modules").symlink_to(TOOLS / "node_modules")
 
     tsc: Command = [TOOLS / "node_modules/.bin/tsc", "--project", stage]
     subprocess.run([*tsc, "--noCheck", "--declaration", "false"], check=True)
+    subprocess.run(["node", TYPESCRIPT / "build.mjs", stage / "dist"], check=True)
 
     # The client is installed as in an application, whose version leaves it out.
     program = stage / "app/replay-worker.js"
@@ -79,11 +80,13 @@ def typescript_worker(stage: Path, mutation: Mutation | None) -> Command:
     return ["node", program]
 
 
-def rust_worker(_stage: Path, mutation: Mutation | None) -> Command:
-    if not mutation:
-        return [os.environ.get("RUST_WORKER") or QUORATE.parent / "examples/replay_worker"]
+def rust_worker(_stage: Path) -> Command:
+    return [os.environ.get("RUST_WORKER") or QUORATE.parent / "examples/replay_worker"]
 
-    # With a fixed path and the original times of modification, cargo rebuilds only the client.
+
+def mutant_worker(mutation: Mutation, stage: Path) -> Command:
+    """The Python worker on a changed copy of the core."""
+    # With a fixed path and the original times of modification, cargo rebuilds only from the core on.
     tree = TARGET / "replay-mutant"
     shutil.rmtree(tree, ignore_errors=True)
     listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
@@ -91,24 +94,16 @@ def rust_worker(_stage: Path, mutation: Mutation | None) -> Command:
         if (ROOT / name).is_file():
             (tree / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy2(ROOT / name, tree / name)
-    mutation.apply(tree / SOURCES["rust"].relative_to(ROOT))
 
-    # The copy shares the target folder, and so the dependencies, with the real build. Without
-    # another version and another name, its crates and its program would replace the real ones.
-    manifest = (tree / "Cargo.toml").read_text()
-    version = tomllib.loads(manifest)["workspace"]["package"]["version"]
-    manifest = re.sub(rf'(version = "=?){re.escape(version)}"', r'\g<1>0.0.0-mutant"', manifest)
-    (tree / "Cargo.toml").write_text(manifest)
-    examples = tree / "host/client/examples"
-    (examples / "replay_worker.rs").rename(examples / "mutant_replay_worker.rs")
-
-    build: Command = [os.environ.get("CARGO") or "cargo", "build", "--target-dir", TARGET]
-    build += ["-p", "quorate-client", "--example", "mutant_replay_worker"]
-    subprocess.run(build, cwd=tree, check=True)
-    return [TARGET / "debug/examples/mutant_replay_worker"]
+    mutation.apply(tree / CORE)
+    return python_worker(stage, tree)
 
 
-WORKERS = {"python": python_worker, "typescript": typescript_worker, "rust": rust_worker}
+WORKERS: dict[str, Builder] = {
+    "python": python_worker,
+    "typescript": typescript_worker,
+    "rust": rust_worker,
+}
 
 
 def check(options: list[str]) -> bool:
@@ -116,9 +111,9 @@ def check(options: list[str]) -> bool:
     return subprocess.run(checker, check=False).returncode == 0
 
 
-def passes(language: str, mutation: Mutation | None, options: list[str]) -> bool:
+def passes(language: str, build: Builder, options: list[str]) -> bool:
     with tempfile.TemporaryDirectory() as stage:
-        worker = shlex.join(map(str, WORKERS[language](Path(stage), mutation)))
+        worker = shlex.join(map(str, build(Path(stage))))
         return check([f"--{language}", worker, *options])
 
 
@@ -129,7 +124,7 @@ def passes_hosted(language: str, options: list[str]) -> bool:
 def passes_moves(language: str, options: list[str]) -> bool:
     """Moves suspended runs from a process into the sandbox, and others out of it."""
     with tempfile.TemporaryDirectory() as stage:
-        external = shlex.join(map(str, WORKERS[language](Path(stage), None)))
+        external = shlex.join(map(str, WORKERS[language](Path(stage))))
         hosted = f"hosted:{HOSTED[language]}"
         verdicts = [
             check([f"--from-{language}", first, f"--{language}", second, *options])
@@ -141,14 +136,14 @@ def passes_moves(language: str, options: list[str]) -> bool:
 def finds_all(mutations: list[Mutation], options: list[str]) -> bool:
     # A stale mutation is reported before any slow run.
     for mutation in mutations:
-        mutation.changes(SOURCES[mutation.language])
+        mutation.changes(ROOT / CORE)
 
     missed = 0
     for mutation in mutations:
         print(f"== {mutation}", flush=True)
         expecting = [*MUTANT_OPTIONS, "--only", mutation.programs, *options]
         expecting += ["--expect", mutation.violation]
-        is_found = passes(mutation.language, mutation, expecting)
+        is_found = passes("python", partial(mutant_worker, mutation), expecting)
         missed += not is_found
         print(f"{'found' if is_found else 'MISSED'}: {mutation.violation}", flush=True)
 
@@ -180,7 +175,7 @@ def main() -> int:
         nargs="?",
         const="",
         metavar="PATTERN",
-        help="put each old behaviour whose name has PATTERN back, and fail unless it is found",
+        help="put each fault whose name has PATTERN into the core, and fail unless it is found",
     )
     arguments, rest = parser.parse_known_args()
     needs_sandbox = arguments.hosted or arguments.moves
@@ -198,12 +193,10 @@ def main() -> int:
         return 0 if all(verdicts) else 1
 
     if arguments.mutants is None:
-        verdicts = [passes(language, None, options) for language in languages]
+        verdicts = [passes(language, WORKERS[language], options) for language in languages]
         return 0 if all(verdicts) else 1
 
-    selected = [
-        one for one in MUTATIONS if one.language in languages and arguments.mutants in one.name
-    ]
+    selected = [one for one in MUTATIONS if arguments.mutants in one.name]
     if not selected:
         sys.exit("no mutation is selected; see host/clients/replay/mutations.py")
     return 0 if finds_all(selected, options) else 1
