@@ -1,6 +1,7 @@
 """The compiled core: when it is loaded, what it outlasts, and what its failure does."""
 
 import asyncio
+import logging
 import os
 import subprocess
 import sys
@@ -128,8 +129,27 @@ class ChildProcesses(Case):
         self.serve(keyed, process=True)
         self.assertEqual(self.result(self.submit("keyed", fairness_key="key")).text, "key")
 
+    def test_async_handler_in_a_child_waits_for_its_started_step(self):
+        async def forgetful(job):
+            job.start.step("audit", asyncio.sleep, 0, "audited")
+
+        self.serve(forgetful, process=True)
+        id = self.submit("forgetful")
+        self.result(id)
+        self.assertEqual(self.journal(id)["audit"].value.json(), "audited")
+
 
 class Loops(Case):
+    def test_step_outlives_the_loop_that_started_it(self):
+        def forgetful(job):
+            async def start():
+                job.start.step("audit", self.note, "audited")
+
+            asyncio.run(start())
+
+        self.result(self.start(forgetful))
+        self.assertEqual(self.ran, ["audited"])
+
     def test_loop_without_readers_gets_the_news(self):
         """The default loop on Windows is one."""
         loop_class = asyncio.SelectorEventLoop
@@ -144,6 +164,14 @@ class Loops(Case):
 
 
 class Failures(Case):
+    def test_log_filter_that_raises_loses_no_news(self):
+        def flaky(job):
+            return job.step("flaky", lambda: 1 / len(self.note(self.ran[:])), retries=1, backoff=0)
+
+        log = logging.getLogger("quorate")
+        self.enterContext(mock.patch.multiple(log, disabled=False, filters=[lambda _: 1 / 0]))
+        self.assertEqual(self.result(self.start(flaky)).json(), 1)
+
     def test_failure_of_the_core_ends_the_worker_and_another_continues_its_run(self):
         async def order(job):
             await job.step("charge", self.note, "charge")

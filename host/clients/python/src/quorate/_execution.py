@@ -88,7 +88,7 @@ class Execution:
     def begin(self, start: Json, input: bytes) -> None:
         job = self.job_of(start, input)
         if self._served.is_async:
-            self._spawn(self._run_async(job))
+            self._spawn(self.run_async(job))
         else:
             self._layer.context.copy().run(self._start_thread, job)
 
@@ -215,7 +215,7 @@ class Execution:
             outcome = dual.perform(self._run.finish(outcome))
         self._conclude(outcome)
 
-    async def _run_async(self, job: Job) -> None:
+    async def run_async(self, job: Job) -> None:
         outcome: Outcome
         try:
             self._allow_cancel()

@@ -6,7 +6,9 @@ import contextvars
 import json
 import logging
 import time
+from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Protocol
 
 from ._link import Json, Link, Platform
@@ -18,6 +20,8 @@ log = logging.getLogger("quorate")
 Loop = asyncio.AbstractEventLoop
 
 _LEVELS = {"debug": logging.DEBUG, "info": logging.INFO}
+# The lines that may wait for `write_log`, which comes ten times a second. Older ones are dropped.
+_LINES_MAX = 10_000
 _SEEN = '[0,"seen"]'
 # Seconds between looks at the link for code that computes without waiting.
 _BREATH_INTERVAL = 0.02
@@ -67,6 +71,7 @@ class Layer:
         self.is_due = False
         self._is_flushing = False
         self._breathed_at = 0.0
+        self._lines: deque[Json] = deque(maxlen=_LINES_MAX)
         # The loops on which a turn is scheduled, each with the workflows that wait to be quiet.
         self._turns: dict[Loop, quiet.Waiting] = {}
 
@@ -117,6 +122,15 @@ class Layer:
                 # The next turn has to come after all branches that this news wakes.
                 self._turns[loop] = {}
                 self._end_turn(loop)
+        self.write_log()
+
+    def write_log(self) -> None:
+        """Call this without the lock, because the program's log handlers may use a job or raise."""
+        while self._lines:
+            with suppress(Exception):
+                line = self._lines.popleft()
+                parts = filter(None, [line["subject"], line["message"], line["reason"]])
+                log.log(_LEVELS.get(line["level"], logging.WARNING), "%s", ": ".join(parts))
 
     def flush(self) -> None:
         """Sends the buffered commands now, and takes the news."""
@@ -155,6 +169,7 @@ class Layer:
             if waiting := self._turns[loop]:
                 quiet.check(loop, waiting)
             self._end_turn(loop)
+        self.write_log()
 
     def _end_turn(self, loop: Loop) -> None:
         try:
@@ -195,13 +210,6 @@ class Layer:
             elif kind == "ping":
                 self.is_due = True
             elif kind == "log":
-                _log(news)
+                self._lines.append(news)
             elif "job" not in news:
                 self._on_news(news)
-
-
-def _log(line: Json) -> None:
-    level = _LEVELS.get(line["level"], logging.WARNING)
-    log.log(
-        level, "%s", ": ".join(filter(None, [line["subject"], line["message"], line["reason"]]))
-    )

@@ -91,6 +91,7 @@ class NativeCore:
         self._core.close()
         self._woken.close()
         self.layer.stop_jobs()
+        self.layer.write_log()
 
     def send(self, messages: str, data: bytes) -> None:
         try:

@@ -17,6 +17,7 @@ from ._execution import Execution, Served
 from ._fork_server import ForkServer, flush_streams, kill_group
 from ._layer import Layer, to_command
 from ._link import Json, Platform
+from ._workflow import dual
 
 # Seconds in which the child of a task that has suspended may write its buffers and spans.
 _FLUSH_WAIT = 3.0
@@ -190,6 +191,7 @@ class _Child:
         self._served = served
         self._channel = channel
         self._pid = os.getpid()
+        self._worker_gone = _loops.promise()
         self._news: deque[tuple[str, bytes]] = deque()
         self._layer = Layer(self, Platform(), None, lambda _layer, _start: self)
 
@@ -199,12 +201,21 @@ class _Child:
         self._news.append(self._channel.recv())
         self._layer.flush()
 
-        reader = threading.Thread(target=self._read_news, daemon=True)
-        reader.start()
-        self._execution.run_blocking(self._job)
-        # The steps that still run are recorded, and then the worker kills this process.
+        _loops.start_thread(self._read_news)
+        if self._served[self._job.capability].is_async:
+            _loops.run(self._run_async())
+        else:
+            self._execution.run_blocking(self._job)
+            dual.perform(self._linger())
+
+    async def _run_async(self) -> None:
+        await self._execution.run_async(self._job)
+        await self._linger()
+
+    async def _linger(self) -> None:
+        """The steps that still run are recorded, and then the worker kills this process."""
         if os.getpid() == self._pid:
-            reader.join()
+            await dual.result(self._worker_gone)
 
     def send(self, messages: str, data: bytes) -> None:
         if os.getpid() != self._pid:  # a fork that has returned from the handler too
@@ -235,6 +246,7 @@ class _Child:
             while True:
                 self._news.append(self._channel.recv())
                 self._layer.flush()
+        self._worker_gone.set_result(None)
 
 
 def run_child(served: Mapping[str, Served], connection: socket.socket) -> None:

@@ -78,6 +78,7 @@ class Service:
                     layer.flush()
                 elif layer.is_due:
                     layer.send_buffered()
+            layer.write_log()
 
     async def _until_exit(self) -> None:
         try:

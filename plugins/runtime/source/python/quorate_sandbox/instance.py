@@ -53,6 +53,8 @@ class Instance:
         try:
             self._core.pump()
             scheduler.run_until(self._core.is_idle)
+            # A handler's thread may have taken the last lines of the log.
+            self._core.pump()
         finally:
             scheduler.core = None
             _drop_threads()

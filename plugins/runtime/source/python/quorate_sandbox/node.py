@@ -48,6 +48,7 @@ class Core:
 
     def pump(self) -> None:
         self._layer.flush()
+        self._layer.write_log()
 
     def has_commands(self) -> bool:
         return self._layer.is_due

@@ -6,6 +6,7 @@ awaits nothing else therefore ends within its first `send`.
 
 import asyncio
 import inspect
+import sys
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent import futures
@@ -16,8 +17,17 @@ from .. import _loops
 T = TypeVar("T")
 
 
+def _loop_of_greenlet() -> asyncio.AbstractEventLoop | None:
+    """asyncio reports a loop as running in every greenlet of its thread."""
+    loop = asyncio._get_running_loop()
+    caller = threading.get_ident()
+    return loop if getattr(loop, "_thread_id", caller) == caller else None
+
+
 # Unlike `get_running_loop`, this returns `None` on a thread without a loop.
-running_loop: Callable[[], asyncio.AbstractEventLoop | None] = asyncio._get_running_loop
+running_loop: Callable[[], asyncio.AbstractEventLoop | None] = (
+    _loop_of_greenlet if "gevent" in sys.modules else asyncio._get_running_loop
+)
 
 
 def branch() -> object:

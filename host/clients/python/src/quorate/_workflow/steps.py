@@ -85,6 +85,10 @@ class Steps:
         assert operation.plan
         this_try = self.running[operation.number] = Try(self, operation, operation.plan, id)
 
+        # A blocking handler may have started the step within an `asyncio.run`.
+        if operation.loop and operation.loop.is_closed():
+            operation.loop = None
+
         if self._branches.has_ended:
             self._end(this_try, _CANCELLED)
         elif not (loop := operation.loop):
