@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
-import { mkdirSync, readdirSync, writeFileSync } from "node:fs";
+import { copyFileSync, mkdirSync, readdirSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { resolve } from "node:path";
 import { createInterface } from "node:readline";
@@ -63,6 +63,35 @@ scenario("a workflow goes on after its minified bundle is rebuilt", async ({ cli
   await client.signal(id, "go");
   assert.deepEqual((await client.result(id)).json(), ["fallback", "TimedOutError"]);
 });
+
+for (const bundler of ["turbopack", "webpack"]) {
+  scenario(`a Next.js production build by ${bundler} runs a workflow`, async (context) => {
+    const { client, env, start } = context;
+    const cwd = resolve(bundler);
+    const files = {
+      "instrumentation.js": `export async function register() {
+        if (process.env.NEXT_RUNTIME === "nodejs") await import("./order.mjs");
+      }`,
+      "app/route.js": 'export const GET = () => new Response("up");',
+      // The packages are in the parent folder. The library itself needs no setting.
+      "next.config.mjs": `export default { turbopack: { root: ${JSON.stringify(resolve())} } };`,
+    };
+    mkdirSync(`${cwd}/app`, { recursive: true });
+    copyFileSync("order.mjs", `${cwd}/order.mjs`);
+    for (const [name, text] of Object.entries(files)) writeFileSync(`${cwd}/${name}`, text);
+
+    const next = resolve("node_modules/next/dist/bin/next");
+    const options = { cwd, env: { ...env, NEXT_TELEMETRY_DISABLED: "1" } };
+    const built = spawnSync(process.execPath, [next, "build", `--${bundler}`], options);
+    assert.equal(built.status, 0, `${built.stdout}${built.stderr}`);
+
+    start([next, "start", "--hostname", "127.0.0.1", "--port", "0"], options);
+    const id = await client.submit("order");
+    await until(async () => (await client.task(id)).waiting);
+    await client.signal(id, "go");
+    assert.deepEqual((await client.result(id)).json(), ["fallback", "TimedOutError"]);
+  });
+}
 
 scenario("two copies of the package share their errors", async ({ cluster, client }) => {
   const other = new copy.Client({ url: cluster.url, token: cluster.token });
