@@ -83,6 +83,70 @@ jobs:
           path: target/dist/quorate*
           if-no-files-found: error
 
+  # The job `package` builds the Python wheels for glibc and macOS. These platforms have no binary.
+  musl-wheel:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    name: Python wheel for musl on ${{ matrix.runner }}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+
+      # The actions of a job cannot run in an Alpine container on ARM.
+      - name: Build the wheel, and load its core
+        run: |
+          docker run --rm --volume "$PWD:/source" --workdir /source rust:1.95.0-alpine sh -ec '
+            apk add --quiet bash build-base coreutils linux-headers py3-pip
+            host/clients/python/package target/dist wheel
+            pip install --quiet --no-deps --target /tmp/installed target/dist/*.whl
+            PYTHONPATH=/tmp/installed python3 -c "import _quorate_core"'
+
+      - uses: actions/upload-artifact@v6
+        with:
+          name: musl-wheel-${{ matrix.runner }}
+          path: target/dist/quorate*
+          if-no-files-found: error
+
+  windows-wheel:
+    name: Python wheel for Windows
+    runs-on: windows-2025
+    timeout-minutes: 60
+    env:
+      # aws-lc-sys would otherwise need the assembler NASM.
+      AWS_LC_SYS_PREBUILT_NASM: 1
+      PYTHONUTF8: 1
+    steps:
+      - name: Keep the line endings of the scripts
+        run: git config --global core.autocrlf false
+
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+
+      - name: Install the toolchain of rust-toolchain.toml
+        run: rustup toolchain install --no-self-update
+
+      - name: Build the wheel, and load its core
+        run: |
+          host/clients/python/package target/dist wheel
+          python -m pip install --quiet target/dist/*.whl
+          python -c "import _quorate_core; from quorate import Client, Worker"
+
+      - uses: actions/upload-artifact@v6
+        with:
+          name: windows-wheel
+          path: target/dist/quorate*
+          if-no-files-found: error
+
   image:
     strategy:
       fail-fast: false
@@ -120,7 +184,7 @@ jobs:
   draft:
     name: Draft the release
     if: github.ref_type == 'tag'
-    needs: [package, image]
+    needs: [package, musl-wheel, windows-wheel, image]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
@@ -136,7 +200,7 @@ jobs:
         run: |
           mkdir dist
           cd dist
-          # Every platform builds the clients' packages, and one copy is kept. GitHub would rename
+          # Every platform builds the portable packages, and one copy is kept. GitHub would rename
           # a file with the `~` of a Debian pre-release, which its checksum would then not name.
           for file in ../platforms/*/*; do cp "$file" "$(basename "$file" | tr '~' .)"; done
           sha256sum quorate* >SHA256SUMS

@@ -1,6 +1,8 @@
 """Prints the licences of the Rust crates that the binary and its built-in plugins are made of.
 
-usage: crate_licences.py
+usage: crate_licences.py [MANIFEST]
+
+With a MANIFEST, it prints those of that package instead.
 """
 
 import json
@@ -46,10 +48,13 @@ def notices(crate: Any) -> list[str]:
 
 def main() -> None:
     [host] = re.findall(r"^host: (.*)", output("rustc", "-vV"), re.MULTILINE)
-    found = [
-        *crates("Cargo.toml", host, ["--package", "quorate-cli"]),
-        *crates("plugins/Cargo.toml", "wasm32-unknown-unknown", ["--workspace"]),
-    ]
+    if len(sys.argv) > 1:
+        found = list(crates(sys.argv[1], host, []))
+    else:
+        found = [
+            *crates("Cargo.toml", host, ["--package", "quorate-cli"]),
+            *crates("plugins/Cargo.toml", "wasm32-unknown-unknown", ["--workspace"]),
+        ]
 
     # Many crates share a text, which is printed once.
     users: dict[str, set[str]] = defaultdict(set)

@@ -45,7 +45,7 @@ class Packages(unittest.TestCase):
     def setUpClass(cls) -> None:
         stage = Path(cls.enterClassContext(tempfile.TemporaryDirectory())).resolve()
         [cls.deb] = cls.dist.glob("*.deb")
-        [archive] = cls.dist.glob("*.tar.gz")
+        [archive] = cls.dist.glob("quorate-*-*-*.tar.gz")
         cls.root, cls.tarball = stage / "deb", stage / archive.name.removesuffix(".tar.gz")
         run("dpkg-deb", "--raw-extract", cls.deb, cls.root)
         run("tar", "-xzf", archive, "-C", stage)

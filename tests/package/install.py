@@ -103,7 +103,7 @@ class Installation(unittest.TestCase):
 
 class Tarball(Installation):
     def test_demo_passes(self) -> None:
-        [tarball] = self.dist.glob("*.tar.gz")
+        [tarball] = self.dist.glob("quorate-*-*-*.tar.gz")
         subprocess.run(["tar", "-xzf", tarball], cwd=self.home, check=True)
 
         self.add_to_path(tarball.name.removesuffix(".tar.gz"))
@@ -118,7 +118,8 @@ class Wheels(Installation):
         # pip keeps the user's settings, with which it downloads the client's dependencies.
         env = os.environ | {"PATH": self.env["PATH"], "PYTHONPATH": ""}
         install = [".venv/bin/pip", "install", "--quiet", "--disable-pip-version-check"]
-        subprocess.run([*install, *self.dist.glob("*.whl")], cwd=self.home, env=env, check=True)
+        wheels = [*self.dist.glob("quorate_cli-*.whl"), *self.dist.glob("quorate-*-abi3-*.whl")]
+        subprocess.run([*install, *wheels], cwd=self.home, env=env, check=True)
 
     def test_demo_passes(self) -> None:
         self.add_to_path(".venv/bin")

@@ -22,7 +22,7 @@ _BINDING = "host/clients/python/binding"
 _CRATES = ["host/core/types", "host/core/worker", "host/core/bridge", "host/client"]
 
 
-class Hook(BuildHookInterface[Any, Any]):
+class Hook(BuildHookInterface):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         self._core = runpy.run_path(f"{self.root}/core_build.py")
         self._scratch = tempfile.TemporaryDirectory()
