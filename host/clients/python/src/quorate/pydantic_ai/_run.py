@@ -46,9 +46,9 @@ async def run_agent(
     # The run gets its name before any wait, which could reorder concurrent runs.
     outer = Scope.of(job)
     with outer.enter_run(durability.name, agent=durability.name) as scope, replay_scope():
+        # A replay has to know its recorded approvals before the first tool call.
+        await scope.run.load_entries()
         if history is None:
-            # A replay has to know its recorded approvals before the first tool call.
-            await scope.run.load_entries()
             return await _run(agent, prompt, options)
 
         stored = await History.load(scope, history)
