@@ -49,7 +49,7 @@ async fn await_refusal(cluster: &TestCluster, task: TaskId, reason: &str) {
         assert_eq!(read_task(&cluster.client, task).await.failures, 0);
         let log = fs::read_to_string(cluster.log_file(0)).expect("a log");
         log.lines()
-            .any(|line| line.contains("keeps its slot") && line.contains(reason))
+            .any(|line| line.contains("cannot record a step yet") && line.contains(reason))
             .then_some(())
     })
     .await;

@@ -85,7 +85,7 @@ async fn renamed_step_that_was_only_tried_pauses_unless_it_is_patched() {
     let cluster = one_slot().await;
 
     let renamed = start(&cluster, "until 2 flaky-step charge bank; from 2 step pay").await;
-    assert_mentions(&paused(&cluster, renamed).await, &["the tried step `charge`"]);
+    assert_mentions(&paused(&cluster, renamed).await, &["the tried `charge`"]);
     cluster.run(&format!("task retry {renamed} --from charge"));
     assert_eq!(answers(&cluster, renamed).await, "pay@3");
 
@@ -190,7 +190,7 @@ async fn parent_waits_for_the_children_that_it_never_awaited() {
     assert_eq!(states, [TaskState::Completed; 11]);
 
     let parent = start(&cluster, "spawn receipt fail-until 2; done").await;
-    assert_mentions(&paused(&cluster, parent).await, &["the child `receipt` failed", "not yet"]);
+    assert_mentions(&paused(&cluster, parent).await, &["the child `receipt`", "not yet"]);
     cluster.run(&format!("task retry {parent}"));
     assert_eq!(answers(&cluster, parent).await, "done");
 }

@@ -1,16 +1,17 @@
-//! Deployments from source, with a stand-in for the interpreter. The guest answers with one letter,
-//! and the test reports for it. `tests/hosted` runs the real interpreters.
+//! Deployments from source, with stand-ins for the interpreter. Most answer with one letter, and the
+//! test reports for them, as release 0.1.0's library would. `tests/hosted` runs the real interpreters.
 
 use quorate_client::CallRequest;
 use quorate_node::source::{Description, Source};
 use quorate_types::deployment::DeploymentName;
 use quorate_types::service::Consistency::Linearizable;
-use quorate_types::{Digest, TaskId, TaskSpec, TaskState};
+use quorate_types::{Digest, Payload, TaskId, TaskSpec, TaskState};
 use serde_json::{Value, json};
 
 use crate::guests;
+use crate::guests::source::Act::{Await, Finish, Send};
 use crate::harness::{
-    TestCluster, assert_mentions, http, read_task, start_all, until_async, write_file,
+    TestCluster, assert_mentions, finished, http, read_task, start_all, until_async, write_file,
 };
 
 /// A version's file and its name.
@@ -218,4 +219,27 @@ async fn worker_of_another_project_does_not_replace_one_with_its_name() {
 
     cluster.run(&format!("{other} --replace"));
     assert!(cluster.run("call chat -i x").starts_with('c'));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_runs_the_core_for_a_guest_that_imports_it() {
+    let step = r#"[[0, "seen"], [1, {"ask": {"name": "pan", "entry": {"step": {}}}}],
+        [1, {"wait": {"request": 1, "operations": [0]}}], [1, "quiet"]]"#;
+    let result =
+        r#"[[0, "seen"], [1, {"end_try": {"step": 0, "outcome": {"result": {"data": [0, 2]}}}}]]"#;
+    let end = r#"[[0, "seen"], [1, {"return": {"result": [0, 4]}}], [1, "end"]]"#;
+    let script =
+        [Await, Send(step, ""), Await, Send(result, "42"), Await, Send(end, "gold"), Finish];
+
+    let cluster = TestCluster::of(1).await;
+    let version = version_of(&cluster, &guests::source::interpreter(&script), 'a', &["dig"]);
+    deploy(&cluster, &version);
+
+    let spec = TaskSpec { capabilities: vec!["dig".to_owned()], ..TaskSpec::default() };
+    let task = cluster.client.submit(spec).await.expect("submitted").id;
+    assert_eq!(finished(&cluster.client, task).await.result, Some(Payload::Inline("gold".into())));
+
+    let journal = cluster.client.journal(task, Linearizable).await.expect("a journal");
+    let step = journal.iter().find(|entry| entry.name == "pan").expect("the step");
+    assert_eq!(step.value, Some(Payload::Inline("42".into())));
 }

@@ -85,7 +85,7 @@ async fn steps_children_and_timers_replay_in_one_slot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn results_are_read_again_from_a_journal_too_large_to_copy() {
+async fn results_of_children_may_fill_many_pages_of_the_journal() {
     let cluster = one_slot().await;
     assert_eq!(run(&cluster, "fan 100 60000; step a; sleep nap 1").await, "5050; a@2");
 }

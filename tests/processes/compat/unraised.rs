@@ -5,14 +5,17 @@
 use std::collections::BTreeMap;
 use std::fs;
 
+use quorate_node::builtin::testing::WORKFLOW_PROBE;
 use quorate_types::doctor::SLOT_LOADING;
+use quorate_types::service::Consistency::Linearizable;
+use quorate_types::{Payload, TaskSpec, TaskState};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::api::{Api, assert_recorded_responses, assert_responses, text};
 use super::fixture::{Fixture, SERVING_LEVEL, feature_levels, raise_to_newest};
 use super::level26::{assert_retry_from_step, assert_session_continues};
-use crate::harness::{TIMEOUT, client, until_async};
+use crate::harness::{TIMEOUT, client, finished, until_async};
 
 const NEW: &str = "v16/new.tar.gz";
 const LEVEL_1: &str = "v16/unraised1.tar.gz";
@@ -54,6 +57,39 @@ async fn new_cluster_replays_its_log_from_the_first_level() {
     let Some(mut fixture) = Fixture::unpack_at_its_date(NEW, 3) else { return };
     let responses = fixture.responses();
     assert_runs_continue(&mut fixture, &responses).await;
+}
+
+/// A node of the release may get the next attempt.
+#[tokio::test(flavor = "multi_thread")]
+async fn plugin_keeps_to_the_rules_of_the_release_until_the_raise() {
+    let Some(mut fixture) = Fixture::unpack_at_its_date(NEW, 3) else { return };
+    let client = fixture.start().await;
+    let submit = async |script: &str| {
+        let input = Payload::Inline(script.replace("; ", "\n").into());
+        let spec = TaskSpec { capabilities: vec!["flow".to_owned()], input, ..TaskSpec::default() };
+        client.submit(spec).await.expect("submitted").id
+    };
+
+    fs::write(fixture.file("probe.wasm"), WORKFLOW_PROBE).expect("writable");
+    fixture.run("agent deploy DIR/probe.wasm");
+
+    let parent = submit("spawn slow signal never; done").await;
+    assert_eq!(finished(&client, parent).await.state, TaskState::Completed);
+
+    let order = submit("signal paid; step ship; on-cancel; step refund").await;
+    let wait = async || client.task_with_workflow(order, Linearizable).await.ok()?.waiting;
+    until_async("the wait", wait).await;
+
+    fixture.run("queue pause default");
+    client.signal(order, "paid", "yes".into()).await.expect("signalled");
+    fixture.run(&format!("task cancel {order} --grace 10m"));
+    fixture.run("queue resume default");
+    assert_eq!(finished(&client, order).await.state, TaskState::Cancelled);
+
+    let journal = client.journal(order, Linearizable).await.expect("a journal");
+    let names = Vec::from_iter(journal.iter().map(|entry| entry.name.as_str()));
+    assert_eq!(names, ["paid", "$cancel", "$interrupted", "refund"]);
+    assert_eq!(journal[2].value, Some(Payload::Inline(r#""ship""#.into())));
 }
 
 /// The dead letters that will not expire, in all shards.

@@ -9,24 +9,23 @@
 //!
 //! 1. The types that a node sees: `work`, `message`, `actions`, `workflow`, `env`, `grants`,
 //!    `settings`.
-//! 2. The types that a guest sees: `resources`, `bindings`.
+//! 2. The types that a guest sees: `resources`, `bindings`, `arguments`.
 //! 3. The parts of a store: `rate`, `redact`, `console`, `output`, `gateway`, `wasi`, `worker_core`,
-//!    `workflow_run` with its parts, `events`, `session_state`, `effects`, and `state`, which holds them.
+//!    `attempt`, and `state`, which holds them.
 //! 4. The host interfaces: `host_calls`, `http_calls`, `blobs`, `cluster_calls`, `action_calls`,
-//!    `workflow_writes`, `lock_calls`, `workflow_entries`, `workflow_end`, `workflow_calls`,
-//!    `session_calls`, `source_worker`, `metric_calls`, `file_calls`, `wasi_calls`, `standard_calls`.
+//!    `lock_calls`, `workflow_calls`, `source_worker`, `metric_calls`, `file_calls`, `wasi_calls`,
+//!    `standard_calls`.
 //! 5. Linking, admission and execution: `program`, `shape`, `host`, `instance`.
 
 mod action_calls;
 pub mod actions;
-mod back_pressure;
+mod arguments;
+mod attempt;
 mod bindings;
 mod blobs;
 mod cluster_calls;
 mod console;
-mod effects;
 mod env;
-mod events;
 mod file_calls;
 mod gateway;
 mod grants;
@@ -41,10 +40,7 @@ mod output;
 mod program;
 mod rate;
 mod redact;
-mod replay_calls;
 mod resources;
-mod session_calls;
-mod session_state;
 mod settings;
 mod shape;
 mod source_worker;
@@ -56,15 +52,6 @@ mod work;
 mod worker_core;
 pub mod workflow;
 mod workflow_calls;
-mod workflow_children;
-mod workflow_copy;
-mod workflow_end;
-mod workflow_entries;
-mod workflow_halt;
-mod workflow_history;
-mod workflow_run;
-mod workflow_steps;
-mod workflow_writes;
 
 pub use console::LogLimit;
 pub(crate) use env::NoEnv;

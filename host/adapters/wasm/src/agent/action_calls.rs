@@ -4,18 +4,17 @@
 use std::sync::Arc;
 
 use quorate_types::council::{Decided, Proposal, VALUE_BYTES_MAX};
-use quorate_types::error::check_size;
-use quorate_types::http::{check_addressable, check_task_addressable};
+use quorate_types::http::check_addressable;
 use quorate_types::kv::Value;
-use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::swarm::{Recipients, check_swarm_name};
 use quorate_types::view::TaskView;
-use quorate_types::{Payload, RequestError, Submission, TaskId, TaskSpec, TaskState, TraceId};
+use quorate_types::{Payload, RequestError, TaskId, TaskState};
 
 use super::actions::ActionsEnv;
-use super::cluster_calls::{or_fault, parse};
+use super::arguments::{self, parse, submission};
+use super::cluster_calls::or_fault;
 use super::env::{AgentEnv, ClusterEnv};
-use super::host_calls::{self, CALL_MS_MAX, HostResult};
+use super::host_calls::{CALL_MS_MAX, HostResult};
 use super::message::AgentMessage;
 use super::state::AgentState;
 use crate::agent::bindings::quorate::actions::{council, membership, messages, tasks};
@@ -30,7 +29,7 @@ fn permanent(error: RequestError) -> RequestError {
 }
 
 pub(super) fn fault(error: RequestError) -> Fault {
-    host_calls::fault(permanent(error))
+    arguments::fault(permanent(error))
 }
 
 pub(super) fn capped(wait_ms: u32) -> u64 {
@@ -48,9 +47,9 @@ impl AgentState {
     }
 
     /// A child whose end the agent has seen or caused needs no further wait.
-    fn on_task_ended(&mut self, task: TaskId) {
-        if let Some(run) = &mut self.workflow {
-            run.children.on_ended(task);
+    fn on_task_ended(&self, task: TaskId) {
+        if let Some(attempt) = &self.attempt {
+            attempt.on_task_ended(task);
         }
     }
 
@@ -60,37 +59,8 @@ impl AgentState {
             check_addressable("the swarm's name", &swarm).map_err(fault)?;
         }
 
-        self.actions()?.set_membership(swarm, is_member).await.map_err(host_calls::fault)
+        self.actions()?.set_membership(swarm, is_member).await.map_err(arguments::fault)
     }
-}
-
-pub(super) fn submission(given: tasks::Spec, trace: TraceId) -> Result<Submission, Fault> {
-    let input = match given.input {
-        tasks::Content::Inline(bytes) => {
-            check_size("the input", bytes.len(), INLINE_BYTES_MAX).map_err(fault)?;
-            Payload::Inline(bytes.into())
-        }
-        tasks::Content::Blob((digest, size)) => Payload::Blob { digest: parse(&digest)?, size },
-    };
-    let default = TaskSpec::default();
-    let mut spec = TaskSpec {
-        queue: given.queue.unwrap_or(default.queue),
-        capabilities: given.capabilities,
-        content_type: given.content_type.unwrap_or(default.content_type),
-        input,
-        priority: given.priority.unwrap_or(default.priority),
-        idempotency_key: given.idempotency_key,
-        trace,
-        ..default
-    }
-    .with_all_labels(given.labels.into_iter().collect());
-    spec.timeouts.run_ms = given.run_timeout_ms;
-    spec.timeouts.heartbeat_ms = given.heartbeat_timeout_ms;
-    spec.retry.attempts_max = given.attempts_max.unwrap_or(spec.retry.attempts_max);
-    check_task_addressable(&spec).map_err(fault)?;
-
-    let (counts_lost, delay_ms) = (given.attempts_max.is_some(), given.delay_ms.unwrap_or(0));
-    Ok(Submission { spec, nonce: Default::default(), counts_lost, delay_ms })
 }
 
 fn task(view: TaskView) -> tasks::Task {

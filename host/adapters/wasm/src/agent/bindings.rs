@@ -36,6 +36,8 @@ wasmtime::component::bindgen!({
         "quorate:replay/replay.set-strict": trappable,
         "quorate:replay/replay": async | trappable,
         "quorate:session/session.get": async | trappable,
+        "quorate:session/session.set": async | trappable,
+        "quorate:session/session.delete": async | trappable,
         "quorate:session/session.keys": async | trappable,
         "quorate:session/session.emit": async | trappable,
         "quorate:session/session.send": async | trappable,

@@ -6,8 +6,8 @@ use quorate_types::service::ReplyFuture;
 use quorate_types::{Digest, RequestError};
 use wasmtime::component::Resource;
 
+use super::arguments::fault;
 use super::env::is_outage;
-use super::host_calls::fault;
 use super::resources::{Reader, Writer};
 use super::state::AgentState;
 use crate::agent::bindings::quorate::common::types::Fault;
@@ -20,7 +20,7 @@ const UNAVAILABLE_DELAY_MS: u64 = 5_000;
 /// The answer to a blob that no reachable server has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OnOutage {
-    /// The blob is the task's input, or a value in its journal or its session's state.
+    /// The blob is the task's input.
     Defer,
     /// The guest chose the blob, and gets the error. A deferral would repeat its earlier effects.
     Report,
@@ -62,7 +62,9 @@ impl AgentState {
             Err(error) if on_outage == OnOutage::Defer && is_outage(&error) => error,
             answer => return answer,
         };
-        self.defer(UNAVAILABLE_DELAY_MS, format!("waiting for a blob: {error}")).await;
+        if let Some(attempt) = self.attempt.clone() {
+            attempt.defer(UNAVAILABLE_DELAY_MS, format!("waiting for a blob: {error}")).await;
+        }
         Err(error)
     }
 }

@@ -1,9 +1,6 @@
 //! The `swarms`, `registry` and `gossip` host interfaces. Converts between the guest's types and
 //! those of the agent's [`ClusterEnv`], which confines the agent to its namespace.
 
-use std::fmt::Display;
-use std::str::FromStr;
-
 use quorate_types::agent::{AgentDetail, AgentStatus};
 use quorate_types::gossip::{GossipEntry, GossipWrite, GossipWritten};
 use quorate_types::http_egress::EGRESS_BYTES_MAX;
@@ -13,8 +10,9 @@ use quorate_types::swarm::{
 };
 use quorate_types::{AgentId, Payload};
 
+use super::arguments::{fault, parse};
 use super::env::ClusterEnv;
-use super::host_calls::{CALL_MS_MAX, HostResult, KEYS_MAX, fault};
+use super::host_calls::{CALL_MS_MAX, HostResult, KEYS_MAX};
 use super::message::AgentMessage;
 use super::state::AgentState;
 use crate::agent::bindings::quorate::cluster::{gossip, registry, swarms};
@@ -31,10 +29,6 @@ macro_rules! or_fault {
     };
 }
 pub(super) use or_fault;
-
-pub(super) fn parse<T: FromStr<Err: Display>>(text: &str) -> Result<T, Fault> {
-    text.parse().map_err(|error: T::Err| Fault::Invalid(error.to_string()))
-}
 
 fn unexpected_reply() -> Fault {
     Fault::Internal("unexpected reply from the node".to_owned())

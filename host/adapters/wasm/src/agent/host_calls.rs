@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_types::ErrorCode;
 use quorate_types::RequestError;
 use quorate_types::http_egress::EGRESS_BYTES_MAX;
 use quorate_types::kv::{Expect, Revision};
@@ -13,6 +12,7 @@ use quorate_types::progress::{AgentUpdate, Progress};
 use quorate_types::service::ReplyFuture;
 use quorate_types::text::clipped;
 
+use super::arguments::{check_size, fault};
 use super::env::Level;
 use super::message::AgentCall;
 use super::state::AgentState;
@@ -26,30 +26,6 @@ pub(super) const KEYS_MAX: u32 = 1_000;
 pub(super) const CALL_MS_MAX: u32 = 300_000;
 
 pub(super) type HostResult<T> = wasmtime::Result<Result<T, Fault>>;
-
-pub(super) fn fault(error: RequestError) -> Fault {
-    let is_in_doubt = error.is_in_doubt();
-    match error {
-        // An agent that passes `unavailable` on runs again, and would repeat the effect.
-        RequestError::Unavailable(reason) if is_in_doubt => {
-            Fault::Internal(ErrorCode::unmark(reason))
-        }
-        RequestError::Busy { retry_after_ms, .. } => Fault::Unavailable(retry_after_ms),
-        RequestError::Unavailable(_) => Fault::Unavailable(50),
-        RequestError::Invalid(_)
-        | RequestError::NotFound(_)
-        | RequestError::TooLarge { .. }
-        | RequestError::Across(_)
-        | RequestError::Denied(_) => Fault::Invalid(ErrorCode::unmark(error.to_string())),
-        RequestError::Agent(reason) => {
-            Fault::Internal(format!("the called agent failed: {}", ErrorCode::unmark(reason)))
-        }
-        RequestError::Conflict(_)
-        | RequestError::Full { .. }
-        | RequestError::Timeout(_)
-        | RequestError::Compacted(_) => Fault::Internal(ErrorCode::unmark(error.to_string())),
-    }
-}
 
 impl log::Host for AgentState {
     fn write(&mut self, level: log::Level, text: String) -> wasmtime::Result<()> {
@@ -79,13 +55,6 @@ impl random::Host for AgentState {
     fn draw(&mut self) -> wasmtime::Result<u64> {
         Ok(self.rng.next_u64())
     }
-}
-
-pub(super) fn check_size(what: &str, got: usize, limit: usize) -> Result<(), Fault> {
-    if got <= limit {
-        return Ok(());
-    }
-    Err(Fault::Invalid(format!("{what} has {got} bytes and the limit is {limit}")))
 }
 
 fn expect(expected: keys::Expected) -> Result<Option<Expect>, Fault> {
@@ -229,8 +198,8 @@ impl output::Host for AgentState {
         let note = self.console.lock().redact(&note);
         let progress =
             Progress { done_ppm: done_ppm.min(1_000_000), note: clipped(note, NOTE_BYTES_MAX) };
-        if let Some(run) = &mut self.workflow {
-            run.progress = Some(progress.clone());
+        if let Some(attempt) = &self.attempt {
+            attempt.on_progress(progress.clone());
         }
 
         let listener = self.listener.clone().filter(|_listener| !self.is_call);

@@ -7,7 +7,8 @@ use quorate_types::http_egress::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::host_calls::{HostResult, check_size};
+use super::arguments::check_size;
+use super::host_calls::HostResult;
 use super::state::AgentState;
 use crate::agent::bindings::quorate::common::types::Fault;
 use crate::agent::bindings::quorate::host::http;

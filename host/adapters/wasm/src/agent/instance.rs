@@ -15,17 +15,18 @@ use quorate_types::{Digest, Payload};
 use wasmtime::{PoolConcurrencyLimitError, Store};
 
 use super::actions::routable;
+use super::attempt::Attempt;
 use super::console::{LogLimit, WorkLabel};
-use super::effects::PendingEffects;
 use super::env::AgentEnv;
 use super::gateway::Gateway;
-use super::grants::Grant;
+use super::grants::{Grant, Grants};
 use super::host::AgentComponent;
 use super::program::Launch;
 use super::settings::AgentSettings;
 use super::shape::{Entry, Shape};
 use super::state::{AgentState, Link};
 use super::work::{AgentFault, Completion, Turn, Work, WorkKind};
+use super::worker_core::Node;
 use crate::agent::bindings::exports::quorate::agent::working;
 use crate::files::{AgentFiles, FileError, InstanceFiles};
 use crate::limits::{PREVIEW_1_CALL_BYTES_MAX, Slice};
@@ -158,32 +159,22 @@ impl AgentInstance {
             ms => Either::Right(self.env.sleep(ms)),
         };
 
-        let is_task = work.kind == WorkKind::Task;
-        let pending = is_task.then(|| Arc::new(PendingEffects { turn, ..Default::default() }));
         // Move the instance into the future, so that cancellation drops the store.
         let instance = self.instance.take();
-        let ended = match select(
-            pin!(self.work(instance, work, pending.clone(), listener, position)),
-            deadline,
-        )
-        .await
-        {
-            Either::Left((answer, _deadline)) => answer,
-            Either::Right(((), _work)) => Err(AgentFault::Deadline(deadline_ms)),
-        };
+        let ended =
+            match select(pin!(self.complete(instance, work, turn, listener, position)), deadline)
+                .await
+            {
+                Either::Left((answer, _deadline)) => answer,
+                Either::Right(((), _work)) => Err(AgentFault::Deadline(deadline_ms)),
+            };
         if let Some(span) = &span {
             span.in_scope(|| match &ended {
                 Ok(_answer) => tracing::debug!("work ended"),
                 Err(fault) => tracing::debug!(%fault, "work failed"),
             });
         }
-
-        let result = ended?;
-        let effects = match pending {
-            Some(pending) => pending.finish(&*self.env).await?,
-            None => None,
-        };
-        Ok(Completion { result, effects })
+        ended
     }
 
     /// Refuses work that names no capability, if the agent would have to guess which one is meant.
@@ -202,33 +193,55 @@ impl AgentInstance {
         )))
     }
 
-    /// Runs the work item, and retains the instance if it can run another.
-    async fn work(
+    /// Runs the work item, and ends the attempt if it is a task.
+    async fn complete(
         &mut self,
         instance: Option<LiveInstance>,
         work: Work,
-        effects: Option<Arc<PendingEffects>>,
+        turn: Option<Turn>,
         listener: Option<Listener>,
         position: Option<ReadPosition>,
-    ) -> Result<Payload, AgentFault> {
+    ) -> Result<Completion, AgentFault> {
         let mut instance = match instance {
             Some(instance) => instance,
             // Boxed, so that the rare instantiation does not enlarge every work item's future.
             None => Box::pin(self.start_instance()).await?,
         };
+
+        let state = instance.store.data_mut();
+        state.attempt = (work.kind == WorkKind::Task).then(|| {
+            // The grant `journal` has decided which interfaces link, and covers large values too.
+            let task = work.lease.map(|(task, _token)| task);
+            let node = Node { grants: Grants::ALL, ..state.node(task) };
+            let console = Arc::clone(&state.console);
+            Arc::new(Attempt::new(node, console, &work, turn, self.component.is_program()))
+        });
+        let attempt = state.attempt.clone();
+
+        let outcome = self.work(instance, work, listener, position).await;
+        match attempt {
+            Some(attempt) => attempt.end(outcome).await,
+            None => outcome.map(|result| Completion { result, effects: None }),
+        }
+    }
+
+    /// Runs the guest, and retains the instance if it can run another work item.
+    async fn work(
+        &mut self,
+        mut instance: LiveInstance,
+        work: Work,
+        listener: Option<Listener>,
+        position: Option<ReadPosition>,
+    ) -> Result<Payload, AgentFault> {
         if let Slice::Time(_) = self.component.shared.limits.slice {
             // The previous slice may have ended while the instance was idle.
             instance.store.set_epoch_deadline(1);
         }
         let (name, kind) = (&self.component.descriptor().name, work.kind);
         instance.store.data_mut().start_work(name, &work, listener);
-        instance.store.data_mut().effects = effects;
         let working = match instance.entry {
             Entry::Working(ref agent) => agent.quorate_agent_working(),
             Entry::Program(program) => {
-                if let Some(run) = &mut instance.store.data_mut().workflow {
-                    run.batches_children = false;
-                }
                 let ticks = self.component.shared.hold();
                 let launch = Launch { name, settings: &self.settings, position, ticks };
                 return Box::pin(program.run(instance.store, launch, work)).await;
@@ -240,21 +253,20 @@ impl AgentInstance {
         match ended {
             Ok(answer) => {
                 let answer = answer.map_err(|reported| state.failure(reported));
-                if let Err(fault) = &answer {
-                    state.log_fault(fault);
+                if let (Err(fault), Some(attempt)) = (&answer, &state.attempt) {
+                    attempt.log_fault(fault);
                 }
 
-                let answer = state.end_workflow(answer.and_then(|it| payload(kind, it))).await;
                 state.end_work();
                 self.instance = (!state.is_leaking()).then_some(instance);
-                answer
+                answer.and_then(|answer| payload(kind, answer))
             }
             Err(error) => {
-                if is_oversized_call(&error) {
-                    state.on_oversized_call();
+                if let Some(attempt) = state.attempt.as_ref().filter(|_| is_oversized_call(&error))
+                {
+                    attempt.on_oversized_call(state.limits.call_bytes_max);
                 }
-                let fault = fault_of_trap(state, &error);
-                state.end_workflow(Err(fault)).await
+                Err(fault_of_trap(state, &error))
             }
         }
     }

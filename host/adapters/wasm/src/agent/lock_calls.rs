@@ -4,12 +4,13 @@ use quorate_types::kv::check_key;
 use wasmtime::component::Resource;
 
 use super::action_calls::{capped, fault};
+use super::arguments;
+use super::attempt::{Attempt, Halt};
 use super::cluster_calls::or_fault;
 use super::env::is_outage;
-use super::host_calls::{self, HostResult};
+use super::host_calls::HostResult;
 use super::resources::Lock;
 use super::state::AgentState;
-use super::workflow_halt::Halt;
 use crate::agent::bindings::quorate::actions::locks;
 use crate::agent::bindings::quorate::common::types::Fault;
 use crate::limits::LOCK_HANDLES_MAX;
@@ -19,14 +20,20 @@ const RETRY_PAUSE_MS: u64 = 200;
 
 impl AgentState {
     /// Pauses the run if it has lost one of its locks, under which `step` has run.
-    pub(super) async fn check_locks(&mut self, step: &str) -> Result<(), Fault> {
-        for (handle, lock) in self.run()?.locks.clone() {
-            self.check_lock(handle, lock, step).await?;
+    pub(super) async fn check_locks(&mut self, attempt: &Attempt, step: &str) -> Result<(), Fault> {
+        for (handle, lock) in attempt.locks() {
+            self.check_lock(attempt, handle, lock, step).await?;
         }
         Ok(())
     }
 
-    async fn check_lock(&mut self, handle: u32, lock: String, step: &str) -> Result<(), Fault> {
+    async fn check_lock(
+        &mut self,
+        attempt: &Attempt,
+        handle: u32,
+        lock: String,
+        step: &str,
+    ) -> Result<(), Fault> {
         let is_held = loop {
             let Ok(Lock(held)) = self.locks.get(&Resource::<Lock>::new_borrow(handle)) else {
                 return Ok(());
@@ -40,17 +47,17 @@ impl AgentState {
         if is_held {
             return Ok(());
         }
-        self.halt(Halt::LockLost { step: step.to_owned(), lock }).await
+        attempt.halt(Halt::LockLost { step: step.to_owned(), lock }).await
     }
 
     /// Takes a lock off the run before its release, and checks it if a step is running.
     async fn before_release(&mut self, handle: u32) -> Result<(), Fault> {
-        let Some(run) = &mut self.workflow else { return Ok(()) };
-        let lock = run.locks.remove(&handle);
-        let step = run.steps.any();
+        let Some(attempt) = self.attempt.clone() else { return Ok(()) };
+        let lock = attempt.on_unlocked(handle);
+        let step = attempt.running_step();
 
         match lock.zip(step) {
-            Some((lock, step)) => self.check_lock(handle, lock, &step).await,
+            Some((lock, step)) => self.check_lock(&attempt, handle, lock, &step).await,
             None => Ok(()),
         }
     }
@@ -60,15 +67,15 @@ impl locks::Host for AgentState {
     async fn acquire(&mut self, name: String, wait_ms: u32) -> HostResult<Option<Resource<Lock>>> {
         or_fault!(check_key(&name).map_err(fault));
         let lock = or_fault!(self.actions()).lock(name.clone(), capped(wait_ms)).await;
-        let Some(lock) = or_fault!(lock.map_err(host_calls::fault)) else { return Ok(Ok(None)) };
+        let Some(lock) = or_fault!(lock.map_err(arguments::fault)) else { return Ok(Ok(None)) };
 
         let Ok(handle) = self.locks.push(Lock(lock)) else {
             return Ok(Err(Fault::Internal(format!(
                 "the instance has {LOCK_HANDLES_MAX} lock handles; drop those that are released"
             ))));
         };
-        if let Some(run) = &mut self.workflow {
-            run.locks.insert(handle.rep(), name);
+        if let Some(attempt) = &self.attempt {
+            attempt.on_locked(handle.rep(), name);
         }
         Ok(Ok(Some(handle)))
     }
@@ -80,12 +87,12 @@ impl locks::HostLock for AgentState {
     }
 
     async fn is_held(&mut self, lock: Resource<Lock>) -> HostResult<bool> {
-        Ok(self.locks.get(&lock)?.0.is_held().await.map_err(host_calls::fault))
+        Ok(self.locks.get(&lock)?.0.is_held().await.map_err(arguments::fault))
     }
 
     async fn release(&mut self, lock: Resource<Lock>) -> HostResult<()> {
         or_fault!(self.before_release(lock.rep()).await);
-        Ok(self.locks.get(&lock)?.0.release().await.map_err(host_calls::fault))
+        Ok(self.locks.get(&lock)?.0.release().await.map_err(arguments::fault))
     }
 
     async fn drop(&mut self, lock: Resource<Lock>) -> wasmtime::Result<()> {

@@ -4,7 +4,8 @@ use quorate_types::progress::AgentUpdate;
 use quorate_types::routing::{METRIC_NAME_BYTES_MAX, METRICS_MAX, Metrics, check_metric_name};
 use quorate_types::text::clipped;
 
-use super::host_calls::{HostResult, fault};
+use super::arguments::fault;
+use super::host_calls::HostResult;
 use super::state::AgentState;
 use crate::agent::bindings::quorate::common::types::Fault;
 use crate::agent::bindings::quorate::metrics::metrics;

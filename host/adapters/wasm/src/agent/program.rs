@@ -94,9 +94,7 @@ impl Program {
                 Self::Module(start) => start.call_async(&mut store, ()).await,
             };
 
-            let mut state = store.into_data();
-            let exit = exited(&mut state, accept(ended, &settings.success_statuses));
-            state.end_workflow(exit).await
+            exited(&mut store.into_data(), accept(ended, &settings.success_statuses))
         };
         match listener {
             Some(listener) => relayed(running, Relay::new(&output, listener, position)).await?,

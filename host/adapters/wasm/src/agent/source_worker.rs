@@ -19,6 +19,10 @@ use super::worker_core::{Clock, Core, Hosted};
 /// The most handlers that admission allows need a fraction of this.
 const SETTINGS_BYTES_MAX: usize = 256 << 10;
 
+/// The messages of one batch, which the node parses without a pause. That is enough to ask for every
+/// entry of a journal at once. Values travel beside them.
+const MESSAGES_BYTES_MAX: usize = 16 << 20;
+
 type Store<'a> = StoreContextMut<'a, AgentState>;
 
 impl Core for Bridge {
@@ -64,8 +68,13 @@ pub(super) fn link(linker: &mut Linker<AgentState>) -> wasmtime::Result<()> {
         store.data_mut().configure_core(&settings)
     })?;
     core.func_wrap("send", |store: Store<'_>, (messages, data): (String, Vec<u8>)| {
+        if messages.len() > MESSAGES_BYTES_MAX {
+            bail!("the messages of a batch exceed the limit of {MESSAGES_BYTES_MAX} bytes");
+        }
+
         let send = |bridge: &mut Bridge, now| bridge.on_batch(now, messages.as_bytes(), &data);
-        Ok(store.data().bridge()?.with(send)?)
+        // A trap shows only its innermost cause, so the error must not have one.
+        store.data().bridge()?.with(send).map_err(|error| format_err!("{error}"))
     })?;
     core.func_wrap("receive", |store: Store<'_>, (): ()| {
         let news = store.data().bridge()?.with(Bridge::take_news);

@@ -11,8 +11,8 @@ use wasmtime::component::{ResourceTable, ResourceTableError};
 use wasmtime_wasi::{WasiCtxBuilder, WasiCtxView, WasiView};
 use wasmtime_wasi_http::{WasiHttpCtxView, WasiHttpView};
 
+use super::attempt::Attempt;
 use super::console::{Console, LogLimit, SharedConsole};
-use super::effects::PendingEffects;
 use super::env::AgentEnv;
 use super::gateway::Gateway;
 use super::grants::{Grant, Grants};
@@ -21,7 +21,6 @@ use super::redact::Redactor;
 use super::wasi::{Outgoing, Wasi, context_builder};
 use super::work::{AgentFault, Work, WorkKind};
 use super::worker_core::{Hosted, Node};
-use super::workflow_run::Run;
 use crate::agent::bindings::quorate::common::types::Fault;
 use crate::files::InstanceFiles;
 use crate::limits::{AgentLimits, LOCK_HANDLES_MAX};
@@ -45,7 +44,7 @@ pub(crate) struct AgentState {
     pub(crate) limits: AgentLimits,
     pub(crate) table: ResourceTable,
     pub(super) locks: ResourceTable,
-    /// Bytes in open readers and writers, and in the copy of a journal.
+    /// Bytes in open readers and writers.
     pub(crate) held_bytes: u64,
     pub(crate) limiter: MemoryLimiter,
     pub(super) rng: Rng,
@@ -61,10 +60,8 @@ pub(crate) struct AgentState {
     pub(super) files: Option<InstanceFiles>,
     /// Holds HTTP bodies and the input and output of a program.
     pub(super) buffers: Buffers,
-    /// Present while the instance handles a leased task.
-    pub(super) workflow: Option<Box<Run>>,
-    /// Present while the instance handles a task.
-    pub(super) effects: Option<Arc<PendingEffects>>,
+    /// Present while the instance handles a task, unless it is a worker from source.
+    pub(super) attempt: Option<Arc<Attempt>>,
     /// The input of the current work, if it is a blob.
     pub(super) input_blob: Option<Digest>,
     pub(crate) listener: Option<Listener>,
@@ -118,8 +115,7 @@ impl AgentState {
             gateway: None,
             wasi: None,
             files: None,
-            workflow: None,
-            effects: None,
+            attempt: None,
             input_blob: None,
             listener: None,
             is_call: false,
@@ -131,11 +127,6 @@ impl AgentState {
             unsent_metrics: None,
             report_rate: RateLimiter::default(),
         }
-    }
-
-    pub(super) fn effects(&self) -> Result<Arc<PendingEffects>, Fault> {
-        let reason = "a call has no session and no events; submit a task instead";
-        self.effects.clone().ok_or_else(|| Fault::Invalid(reason.to_owned()))
     }
 
     /// The services for a core that runs this task, or a call.
@@ -196,9 +187,6 @@ impl AgentState {
         self.trace = work.trace;
         self.listener = listener;
         self.streamed_bytes = 0;
-        // A worker from source has a replay engine of its own.
-        let lease = if self.gateway.is_some() { None } else { work.lease };
-        self.workflow = lease.map(|(task, token)| Box::new(Run::new(task, token, work.attempt)));
         self.input_blob = match work.input {
             Payload::Blob { digest, .. } => Some(digest),
             Payload::Inline(_) => None,
@@ -212,15 +200,10 @@ impl AgentState {
         }
     }
 
-    /// Closes the WASI resources of a program that has ended, as dropping its store would.
-    pub(super) fn close_wasi(&mut self) {
-        self.wasi = None;
-    }
-
     pub(super) fn end_work(&mut self) {
         // The listener's receiver then sees the end of the stream.
         self.listener = None;
-        self.effects = None;
+        self.attempt = None;
         self.console.lock().flush();
         if let Some(wasi) = &self.wasi {
             wasi.end_work();
@@ -233,7 +216,7 @@ impl AgentState {
         let limit = self.limits.held_bytes_max;
         if held > limit {
             return Err(Fault::Invalid(format!(
-                "open blobs and journal values would hold {held} bytes and the limit is {limit}; \
+                "open blobs would hold {held} bytes and the limit is {limit}; \
                  drop a reader first"
             )));
         }

@@ -176,11 +176,11 @@ async fn cancel_wakes_the_guest_and_keeps_its_instance() {
 
 #[tokio::test]
 async fn misuse_fails_the_attempt_and_drops_the_instance() {
-    let check = r#"[[0, {"check": {"request": 1, "task": {}}}]]"#;
+    let check = r#"[[0, {"check": {"request": 1, "task": {}, "timeout_ms": 1}}]]"#;
 
     for (misuse, reason) in [
         (&[Send("[[1, 2", "")][..], "batch"),
-        (&[Send(check, "")], "batch"),
+        (&[Send(check, "")], "refuses a command"),
         (&[Configure], "`configure` twice"),
         (&[], "returned before the end of its job"),
     ] {
@@ -201,5 +201,5 @@ async fn job_that_makes_the_host_hold_too_much_fails() {
 
     worker.task().await.unwrap();
     assert_eq!(worker.node.requests.lock().len(), 1);
-    assert!(worker.ending().contains("memory"), "{}", worker.ending());
+    assert!(worker.ending().contains("more than 128 MiB"), "{}", worker.ending());
 }

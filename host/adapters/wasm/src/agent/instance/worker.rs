@@ -87,7 +87,7 @@ impl AgentInstance {
         // The guest yields after each time slice, so one task serves both.
         let handled = tokio::select! {
             biased;
-            handled = self.work(Some(instance), work, None, None, None) => handled,
+            handled = self.work(instance, work, None, None) => handled,
             never = job.drive(wanted) => match never {},
             () = abandoned => Err(stuck()),
         };
@@ -128,7 +128,7 @@ impl AgentInstance {
         };
         let result = tokio::select! {
             biased;
-            result = self.work(Some(instance), work, None, None, None) => result,
+            result = self.work(instance, work, None, None) => result,
             () = abandoned => Err(stuck()),
         };
 

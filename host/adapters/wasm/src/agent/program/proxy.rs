@@ -56,14 +56,6 @@ impl Ended {
     fn exit(mut self) -> Result<(), AgentFault> {
         exited(self.store.data_mut(), self.result)
     }
-
-    /// Like [`Self::exit`], but also returns the state, in which a task's workflow has yet to end.
-    fn exit_with_state(self) -> (Result<(), AgentFault>, Box<AgentState>) {
-        let mut state = Box::new(self.store.into_data());
-        let exit = exited(&mut state, self.result);
-        state.close_wasi();
-        (exit, state)
-    }
 }
 
 /// One request to a handler.
@@ -96,13 +88,8 @@ impl Exchange<'_> {
             let result = call(&proxy, &mut store, request, sender).await;
             Ended { store, result }
         });
-        let mut state = None;
-        let finished = self.finish(handler, receiver, settings, &console, &mut state).await;
-        let outcome = finished.and_then(|finished| self.outcome(finished, &console, env.now_ms()));
-        match state {
-            Some(mut state) => state.end_workflow(outcome).await,
-            None => outcome,
-        }
+        let finished = self.finish(handler, receiver, settings, &console).await?;
+        self.outcome(finished, &console, env.now_ms())
     }
 
     fn outcome(
@@ -119,15 +106,13 @@ impl Exchange<'_> {
         Err(post::fault(&head, &self.output.take(), &mut console, now_ms))
     }
 
-    /// Runs the handler until it has finished its response, or has ended. A task's handler leaves its
-    /// state in `left`.
+    /// Runs the handler until it has finished its response, or has ended.
     async fn finish(
         &self,
         handler: BoxFuture<'static, Ended>,
         receiver: oneshot::Receiver<HandlerResult>,
         settings: &AgentSettings,
         console: &SharedConsole,
-        left: &mut Option<Box<AgentState>>,
     ) -> Result<Finished, AgentFault> {
         let is_call = self.work.kind == WorkKind::Call;
         let has_ended = SetOnce::new();
@@ -153,9 +138,7 @@ impl Exchange<'_> {
         if is_call && matches!(finished, Some(Ok(_))) {
             log_late_failure(console, ended.exit());
         } else {
-            let (exit, state) = ended.exit_with_state();
-            *left = (!is_call).then_some(state);
-            exit?;
+            ended.exit()?;
         }
 
         match finished {

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use quorate_types::service::BlobAccess;
 use quorate_types::session::{StateAppends, StateChanges};
 use quorate_types::task_event::NewEvent;
-use quorate_types::workflow::{EntryContent, JournalWrite};
 use quorate_types::{Digest, NodeService, Payload, RequestError};
 use quorate_wasm::agent::Completion;
 
@@ -47,22 +46,6 @@ impl AgentEnvironment {
     pub(super) async fn screen(&self, values: Vec<Payload>) -> Result<(), RequestError> {
         let namespaces = BTreeSet::from([self.namespace.clone()]);
         self.shared_env.service()?.screen_values(&namespaces, values, REQUEST_TIMEOUT_MS).await
-    }
-
-    pub(super) async fn screen_write(&self, write: &JournalWrite) -> Result<(), RequestError> {
-        let mut values = event_values(&write.events);
-        for entry in &write.entries {
-            values.extend(entry.cause.clone().map(|cause| Payload::Inline(cause.into())));
-            match &entry.content {
-                EntryContent::Step { result, .. } => values.extend(result.iter().cloned()),
-                EntryContent::Child { submission, .. } | EntryContent::Send(submission) => {
-                    values.push(submission.spec.input.clone());
-                }
-                EntryContent::Save(state, append) => values.extend(state_values(state, append)),
-                EntryContent::Signal { .. } | EntryContent::Sleep { .. } => {}
-            }
-        }
-        persist(|| self.screen(values.clone())).await
     }
 
     pub(crate) async fn screen_completion(&self, done: &Completion) -> Result<(), RequestError> {

@@ -1,18 +1,12 @@
-//! The journal, state and events of an agent's task, and signals to other tasks of its namespace.
+//! The services for the workflows of an agent that its worker core does not use through the API.
 
 use std::time::Duration;
 
 use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
-use quorate_types::progress::Progress;
-use quorate_types::run::Pause;
-use quorate_types::service::{
-    Consistency, NodePhase, Publication, StateQuery, StateReader, WorkflowRequest, op,
-};
-use quorate_types::session::StatePage;
-use quorate_types::task_event::EventsPublished;
+use quorate_types::service::{Consistency, NodePhase, WorkflowRequest, op};
 use quorate_types::worker::{Deferral, WorkerRequest};
-use quorate_types::workflow::{JournalPage, JournalWrite, JournalWritten, Signal};
-use quorate_types::{Request, RequestError, TaskId, TaskSpec, Token};
+use quorate_types::workflow::Signal;
+use quorate_types::{Request, RequestError, TaskId, TaskSpec};
 use quorate_wasm::agent::actions::Action;
 use quorate_wasm::agent::workflow::JournalEnv;
 
@@ -39,73 +33,22 @@ where
 
 impl JournalEnv for AgentEnvironment {
     fn spec(&self, task: TaskId) -> Action<'_, TaskSpec> {
-        Box::pin(async move { Ok(persist(|| self.own_task(task)).await?.spec) })
+        Box::pin(async move {
+            // The core needs only parts that never change, so any copy that has the task is right.
+            let read = op::task(task, Consistency::Stale);
+            match self.shared_env.service()?.send(read, REQUEST_TIMEOUT_MS).await {
+                Ok((found, _stale)) => Ok(found.spec),
+                Err(_lagging) => Ok(persist(|| self.own_task(task)).await?.spec),
+            }
+        })
     }
 
     fn check_child(&self, spec: &TaskSpec) -> Result<(), RequestError> {
         quorate_ledger::check_task(spec)
     }
 
-    fn read(&self, task: TaskId, after: u64) -> Action<'_, JournalPage> {
-        Box::pin(persist(move || async move {
-            let read = op::journal(task, after, Consistency::Linearizable);
-            self.shared_env.service()?.send(read, REQUEST_TIMEOUT_MS).await
-        }))
-    }
-
-    fn write(&self, write: JournalWrite) -> Action<'_, JournalWritten> {
-        Box::pin(async move {
-            self.screen_write(&write).await?;
-            loop {
-                let request = op::write_journal(write.clone());
-                let sent =
-                    async { self.shared_env.service()?.send(request, REQUEST_TIMEOUT_MS).await };
-                match sent.await {
-                    Err(RequestError::Unavailable(_) | RequestError::Timeout(_)) => {}
-                    answer => return answer,
-                }
-                tokio::time::sleep(Duration::from_millis(RETRY_PAUSE_MS)).await;
-            }
-        })
-    }
-
-    fn state(&self, task: TaskId, token: Token, query: StateQuery) -> Action<'_, StatePage> {
-        let read = move |query, consistency| {
-            let read = op::turn_state(task, token, query, consistency);
-            async move { self.shared_env.service()?.send(read, REQUEST_TIMEOUT_MS).await }
-        };
-        let page = move |query: StateQuery| async move {
-            // Any copy that has the lease is right, and one that lags behind it refuses.
-            match read(query.clone(), Consistency::Stale).await {
-                Ok(page) => Ok(page),
-                Err(_lagging) => persist(|| read(query.clone(), Consistency::Linearizable)).await,
-            }
-        };
-        let blob = move |digest, _size| {
-            persist(move || async move { self.shared_env.service()?.get_blob(digest).await })
-        };
-
-        Box::pin(async move { StateReader { page, blob }.read(&query, None).await })
-    }
-
-    fn publish(&self, publication: Publication) -> Action<'_, EventsPublished> {
-        Box::pin(persist(move || {
-            let publish = op::publish_events(publication.clone());
-            async move { self.shared_env.service()?.send(publish, REQUEST_TIMEOUT_MS).await }
-        }))
-    }
-
-    fn keep_progress(&self, task: TaskId, token: Token, progress: Progress) -> Action<'_, ()> {
-        Box::pin(self.commit(Request::Worker(WorkerRequest::Progress(task, token, progress))))
-    }
-
     fn defer(&self, deferral: Deferral) -> Action<'_, ()> {
         let request = Request::Worker(WorkerRequest::DeferTask(deferral));
-        Box::pin(persist(move || self.commit(request.clone())))
-    }
-
-    fn pause(&self, pause: Pause) -> Action<'_, ()> {
-        let request = Request::Worker(WorkerRequest::PauseTask(pause));
         Box::pin(persist(move || self.commit(request.clone())))
     }
 
