@@ -12,7 +12,8 @@ export interface Link {
 }
 
 export interface Receiver {
-  onNews(news: Batch): void;
+  /** Gets all batches that have arrived, in order. */
+  onNews(batches: readonly Batch[]): void;
   /** The core has crashed, so no more news comes. */
   onBroken(error: Error): void;
 }

@@ -1,6 +1,6 @@
 /** Runs the core and its sockets on a thread of their own, which no handler can block. */
 
-import { Worker } from "node:worker_threads";
+import { MessageChannel, receiveMessageOnPort, Worker } from "node:worker_threads";
 import { gunzipSync } from "node:zlib";
 
 import { type Config, toPortable } from "../config.js";
@@ -23,34 +23,45 @@ let compiled: object | undefined;
 
 export class ThreadLink implements Link {
   readonly #thread: Worker;
+  readonly #channel = new MessageChannel();
 
   constructor(config: Config, settings: Settings, receiver: Receiver) {
+    const { port1: port, port2: threadPort } = this.#channel;
     const workerData: ThreadData = {
+      port: threadPort,
       module: (compiled ??= compile(gunzipSync(Buffer.from(MODULE, "base64")))),
       config: toPortable(config),
       settings,
       unique: uniqueId(),
     };
     const execArgv = process.execArgv.filter((option) => NETWORK_OPTION.test(option));
-    this.#thread = new Worker(THREAD_SCRIPT, { eval: true, workerData, execArgv });
+    const transferList = [threadPort];
+    this.#thread = new Worker(THREAD_SCRIPT, { eval: true, workerData, transferList, execArgv });
 
     const onBroken = (cause: string) =>
       receiver.onBroken(new QuorateError(`the worker's core has crashed: ${cause}`, "internal"));
     this.#thread.on("error", (error) => onBroken(String(error)));
-    this.#thread.on("message", (message: FromThread) => {
-      if ("messages" in message) receiver.onNews(message);
-      else if ("warning" in message) emitWarning(message.warning);
-      else onBroken(message.crash);
+
+    port.on("message", (first: FromThread) => {
+      const batches: Batch[] = [];
+      for (let message = first; message; message = receiveMessageOnPort(port)?.message) {
+        if ("messages" in message) batches.push(message);
+        else if ("warning" in message) emitWarning(message.warning);
+        else return onBroken(message.crash);
+      }
+      receiver.onNews(batches);
     });
   }
 
   send(commands: Batch): void {
     const { buffer, length } = commands.data;
-    this.#thread.postMessage(commands, length > COPIED_BYTES_MAX ? [buffer as ArrayBuffer] : []);
+    const moved = length > COPIED_BYTES_MAX ? [buffer as ArrayBuffer] : [];
+    this.#channel.port1.postMessage(commands, moved);
   }
 
   /** Ends the thread, and with it the connections. */
   async close(): Promise<void> {
+    this.#channel.port1.close();
     await this.#thread.terminate();
   }
 }

@@ -1,6 +1,6 @@
 /** The entry point of the core's thread, which executes the core's effects on the network. */
 
-import { type MessagePort, parentPort, workerData } from "node:worker_threads";
+import { type MessagePort, workerData } from "node:worker_threads";
 
 import { getBlob, putBlob } from "../blobs.js";
 import { fromPortable, type PortableConfig } from "../config.js";
@@ -19,6 +19,7 @@ const BUSY_PAUSE_MS = 200;
 const COPIED_BYTES_MAX = 16 << 10;
 
 export interface ThreadData {
+  port: MessagePort;
   module: object;
   config: PortableConfig;
   settings: Settings;
@@ -154,7 +155,7 @@ class Driver implements Effects {
   }
 }
 
-const port = parentPort as MessagePort;
+const { port } = workerData as ThreadData;
 
 // The program's listeners are on the other thread.
 process.removeAllListeners("warning");

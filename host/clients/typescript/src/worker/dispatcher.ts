@@ -49,13 +49,26 @@ export class Dispatcher implements Surroundings {
     this.outbox.send(0, command);
   }
 
-  onNews({ messages, data }: Batch): void {
-    const batch = JSON.parse(messages) as News[];
-    this.outbox.onNews();
+  onNews(batches: readonly Batch[]): void {
+    const parsed = batches.map(({ messages, data }) => ({ data, list: JSON.parse(messages) as News[] }));
 
-    // A handler that this batch starts may block the thread.
-    if (batch.some(({ type }) => type === "ping")) this.outbox.flush();
-    for (const news of batch) this.#dispatch(news, data);
+    // While a handler blocked this thread, a job may have ended and moved to another worker.
+    const stopped = new Set<number>();
+    for (const { list } of parsed) {
+      for (const news of list) if (news.type === "stop") stopped.add(news.job);
+    }
+
+    for (const { list, data } of parsed) {
+      this.outbox.onNews();
+      // A handler that this batch starts may block the thread.
+      if (list.some(({ type }) => type === "ping")) this.outbox.flush();
+
+      for (const news of list) {
+        const isLate = (news.type === "start" || news.type === "try") && stopped.has(news.job);
+        if (!isLate) this.#dispatch(news, data);
+        else if (news.type === "start") this.outbox.send(news.job, "end");
+      }
+    }
   }
 
   /** Cancels the remaining jobs, because the core is gone. */

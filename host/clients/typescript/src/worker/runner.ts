@@ -65,7 +65,7 @@ export class Runner {
 
     const exited = new Promise<Error | undefined>((resolve) => (this.#exit = resolve));
     const link = new ThreadLink(this.config, settings, {
-      onNews: (news) => this.#dispatcher.onNews(news),
+      onNews: (batches) => this.#dispatcher.onNews(batches),
       onBroken: (error) => this.#exit?.(error),
     });
     this.#link = link;

@@ -13,6 +13,8 @@ type ErrorClass = new (message: string, kind: never) => Error;
 
 // With the message, the fields stay below the API's limit of 16 KiB.
 const FIELDS_BYTES_MAX = 8 << 10;
+// The core reads JSON with up to 128 levels, of which a command takes a few.
+const DEPTH_MAX = 100;
 const MESSAGE_BYTES_MAX = 1 << 10;
 // A secret that crosses a later cut of the message must still be whole when the node looks for it.
 const SEARCHED_BYTES_MAX = 16 << 10;
@@ -85,13 +87,21 @@ function plainFields(thrown: object): Facts {
     try {
       const json = stringify({ [name]: (thrown as Facts)[name] });
       if (Buffer.byteLength(json) > space) continue;
+
+      const field: unknown = JSON.parse(json);
+      if (isDeeperThan(DEPTH_MAX, field)) continue;
       space -= Buffer.byteLength(json);
-      Object.assign(fields, JSON.parse(json));
+      Object.assign(fields, field);
     } catch {
       // The field is not plain data.
     }
   }
   return fields;
+}
+
+function isDeeperThan(levels: number, value: unknown): boolean {
+  if (typeof value !== "object" || value === null) return false;
+  return levels === 0 || Object.values(value).some((inner) => isDeeperThan(levels - 1, inner));
 }
 
 /** A worker that uses the HTTP protocol may have recorded anything, or nothing. */

@@ -5,7 +5,7 @@ import { cp } from "node:fs/promises";
 
 import { internal, LIBRARY } from "./internals.js";
 import { project } from "./projects.js";
-import { cluster, gate, patient, scenario } from "./support.js";
+import { cluster, gate, patient, scenario, until } from "./support.js";
 
 scenario("a step that blocks the event loop for 13 s runs once", async ({ client, start }) => {
   const app = project({
@@ -68,4 +68,32 @@ scenario("text with an unpaired surrogate reaches the core", async ({ client, se
   const refuse = () => Promise.reject(Object.assign(new Error("\ud800"), { path: "\\ud800\udc00" }));
   serve({ odd: (job) => job.step("\ud800", refuse).catch(() => job.step("next", () => "done")) });
   assert.equal((await client.run("odd", "", patient)).text, "done");
+});
+
+scenario("a step's error may have a deeply nested field", async ({ client, serve }) => {
+  const deep = JSON.parse("[".repeat(200) + "]".repeat(200));
+  const refuse = () => Promise.reject(Object.assign(new Error("no"), { deep }));
+  serve({ odd: (job) => job.step("odd", refuse).catch(() => job.step("next", () => "done")) });
+  assert.equal((await client.run("odd", "", patient)).text, "done");
+});
+
+scenario("a job that has ended while the thread was blocked begins no step", async () => {
+  const { Dispatcher } = await internal("worker/dispatcher.js");
+  const batch = (...news) => ({ messages: JSON.stringify(news), data: new Uint8Array() });
+  const start = (job) => ({ type: "start", job, id: `t${job}`, capability: "a", input: [0, 0], token: 1 });
+  const stop = (job) => ({ type: "stop", job, is_cancelled: true });
+
+  const ran = [];
+  const handler = (job) => (ran.push(job.id), job.step("pay", () => ran.push("pay")));
+  const handlers = new Map([["a", { handler, stepRetries: 0 }]]);
+  const ended = [];
+  function send({ messages }) {
+    for (const [job, command] of JSON.parse(messages)) if (command === "end") ended.push(job);
+  }
+  const dispatcher = new Dispatcher({ send }, { handlers, logger: console, urls: [] });
+
+  dispatcher.onNews([batch(start(1))]);
+  dispatcher.onNews([batch({ type: "try", job: 1, step: 0, try: 1 }, start(2)), batch(stop(1), stop(2))]);
+  await until(() => ended.length === 2);
+  assert.deepEqual(ran, ["t1"]);
 });

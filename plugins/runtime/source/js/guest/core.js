@@ -43,7 +43,7 @@ export class HostedCore {
     this.#stopWaiting = undefined;
 
     const news = receive();
-    if (news) this.#dispatcher.onNews(news);
+    if (news) this.#dispatcher.onNews([news]);
 
     if (isIdle()) this.#onIdle();
     else this.#stopWaiting = whenReady(subscribe(), this.#pump);
