@@ -13,14 +13,27 @@ pub struct Batch {
     pub data: Vec<u8>,
 }
 
-/// The start and the end of a part of [`Batch::data`].
+/// The start and the end of a part of [`Batch::data`]. The spans of commands do not overlap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Span(pub usize, pub usize);
 
-impl Span {
+/// The data of a batch of commands.
+pub(crate) struct Data<'a> {
+    bytes: &'a [u8],
+    /// Spans that overlap could make a small batch copy any amount.
+    unread: usize,
+}
+
+impl<'a> Data<'a> {
+    pub(crate) const fn new(bytes: &'a [u8]) -> Self {
+        Self { bytes, unread: bytes.len() }
+    }
+
     /// A copy, so that a small value which stays in the core does not keep its whole batch there.
-    pub(crate) fn read(self, data: &[u8]) -> Option<Bytes> {
-        data.get(self.0..self.1).map(Bytes::copy_from_slice)
+    pub(crate) fn read(&mut self, Span(start, end): Span) -> Option<Bytes> {
+        let part = self.bytes.get(start..end)?;
+        self.unread = self.unread.checked_sub(part.len())?;
+        Some(Bytes::copy_from_slice(part))
     }
 }
 

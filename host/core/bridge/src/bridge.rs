@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_types::Time;
-use quorate_worker::{Event, Failure, Fault, JobId, Level, Log, Mismatch, StopCause, Worker};
+use quorate_worker::{Event, Fault, JobId, Level, Log, Mismatch, StopCause, Worker};
 use serde_json::value::RawValue;
 
-use crate::batch::{Batch, Outbox};
+use crate::batch::{Batch, Data, Outbox};
 use crate::check::replay_of;
 use crate::command::{Command, RequestId};
 use crate::job::{Cx, Job};
@@ -16,6 +16,8 @@ use crate::watchdog::{Alarm, Watchdog};
 
 /// The memory that a command may take in the core, apart from its text and its data.
 const COMMAND_BYTES: usize = 1024;
+/// The length that a command may always have, which is enough for a wait on a whole journal.
+const TEXT_BYTES_MIN: usize = 1 << 20;
 
 /// A batch that no correct layer sends. Its earlier commands have been applied.
 #[derive(Debug, thiserror::Error)]
@@ -124,12 +126,20 @@ impl Bridge {
 
     /// Applies the commands of a batch in order.
     pub fn on_batch(&mut self, now: Time, messages: &[u8], data: &[u8]) -> Result<(), BadBatch> {
+        if messages.len() > self.bytes_max / 4 {
+            return Err(BadBatch::Refused("its batch has too many"));
+        }
+
         // Each command is read alone, because the program's own values may be what does not parse.
         let commands: Vec<(u64, &RawValue)> = serde_json::from_slice(messages)?;
         self.collect(now);
 
+        // A command's values can take 32 times as much memory once they are parsed.
+        let text_max = (self.bytes_max / 32).max(TEXT_BYTES_MIN);
+        let mut data = Data::new(data);
+
         for (job, text) in commands {
-            let command = serde_json::from_str(text.get());
+            let command = Command::parse(text.get(), text_max);
             if job == 0 {
                 self.apply_to_worker(now, command?)?;
                 continue;
@@ -137,10 +147,9 @@ impl Bridge {
 
             // A later command must not undo a `quiet` before the core has acted on it.
             let is_quiet = matches!(command, Ok(Command::Quiet));
-            let command = command.map_err(|error| {
-                Failure::needs_repair(format!("the worker core cannot read a request: {error}"))
-            });
-            self.apply_to_job(now, JobId(job), command, data, COMMAND_BYTES + text.get().len());
+            let command = command.unwrap_or_else(|error| Command::refusal(text.get(), &error));
+            let bytes = COMMAND_BYTES + text.get().len();
+            self.apply_to_job(now, JobId(job), command, &mut data, bytes);
             if is_quiet {
                 self.collect(now);
             }
@@ -190,16 +199,22 @@ impl Bridge {
         &mut self,
         now: Time,
         id: JobId,
-        command: Result<Command, Failure>,
-        data: &[u8],
+        command: Command,
+        data: &mut Data<'_>,
         bytes: usize,
     ) {
-        if !matches!(command, Ok(Command::End)) {
+        if !matches!(command, Command::End) {
             return self.with_job(now, id, |job, cx| job.on_command(cx, command, data, bytes));
         }
-        if self.jobs.remove(&id).is_some() {
-            self.worker.on_stopped(now, id);
+        if self.jobs.remove(&id).is_none() {
+            return;
         }
+
+        // The `end` may have crossed with a `try`.
+        if let Some(run) = self.worker.run(now, id) {
+            run.cancel_tries();
+        }
+        self.worker.on_stopped(now, id);
     }
 
     fn with_job(&mut self, now: Time, id: JobId, act: impl FnOnce(&mut Job, &mut Cx<'_>)) {

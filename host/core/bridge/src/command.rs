@@ -6,10 +6,11 @@
 use quorate_types::routing::Metrics;
 use quorate_worker::{OperationId, TryId};
 use serde::Deserialize;
+use serde::de::Error as _;
 use serde_json::Value;
 
 use crate::batch::Span;
-use crate::failure::Raised;
+use crate::failure::{Raised, RaisedKind};
 
 /// A number that the layer chooses, and that the answer repeats. It is unique within its job.
 pub(crate) type RequestId = u64;
@@ -161,6 +162,38 @@ pub enum Command {
     /// Nothing of the job runs any more, so its slot is free. Each `start` gets one of these, also
     /// after a `stop`. It may follow `return` at once, unless a try is running.
     End,
+}
+
+impl Command {
+    pub(crate) fn parse(text: &str, bytes_max: usize) -> serde_json::Result<Self> {
+        if text.len() > bytes_max {
+            let defect = format!("it has {} bytes; the limit is {bytes_max}", text.len());
+            return Err(serde_json::Error::custom(defect));
+        }
+        serde_json::from_str(text)
+    }
+
+    /// The command that stands for one of a job which cannot be read.
+    pub(crate) fn refusal(text: &str, error: &serde_json::Error) -> Self {
+        #[derive(Deserialize)]
+        struct Ending {
+            end_try: Step,
+        }
+        #[derive(Deserialize)]
+        struct Step {
+            step: OperationId,
+        }
+
+        let summary = format!("the worker core cannot read a request: {error}");
+        // The attempt would otherwise wait for a try that has ended, perhaps after its effect.
+        match serde_json::from_str(text) {
+            Ok(Ending { end_try: Step { step } }) => {
+                let raised = Raised::new(RaisedKind::AfterEffect, summary);
+                Self::EndTry { step, outcome: TryOutcome::Failure(raised) }
+            }
+            Err(_is_other) => Self::Fail(Raised::new(RaisedKind::NeedsRepair, summary)),
+        }
+    }
 }
 
 /// The content of an entry.

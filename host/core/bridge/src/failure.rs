@@ -51,6 +51,17 @@ pub enum RaisedKind {
 }
 
 impl Raised {
+    pub(crate) fn new(kind: RaisedKind, summary: String) -> Box<Self> {
+        Box::new(Self {
+            kind,
+            summary,
+            message: None,
+            trace: Vec::new(),
+            details: None,
+            cause: None,
+        })
+    }
+
     /// `failure_of` looks up the failure of an operation.
     pub(crate) fn into_failure(
         self,

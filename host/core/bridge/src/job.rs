@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_types::progress::Progress;
 use quorate_types::session::check_state_key;
+use quorate_types::text::clipped;
 use quorate_types::worker_stream::NewTask;
 use quorate_types::{Payload, Time};
 use quorate_worker::{
@@ -16,9 +17,16 @@ use quorate_worker::{
 };
 
 use self::answers::{Pending, Waiting};
-use crate::batch::{Outbox, Span};
+use crate::batch::{Data, Outbox, Span};
 use crate::command::{Command, Entry, Outcome, Read, RequestId, TryOutcome};
 use crate::failure::Raised;
+
+/// The name of a lock is only for a message.
+const LOCK_BYTES_MAX: usize = 256;
+/// The memory that an operation may take in each wait that lists it.
+const LISTED_BYTES: usize = 512;
+/// The same for a read of the state, before its answer has come.
+const READ_BYTES: usize = 16 << 10;
 
 /// The bridge's state, as one job uses it.
 pub(crate) struct Cx<'a> {
@@ -71,8 +79,8 @@ impl Job {
     pub(crate) fn on_command(
         &mut self,
         cx: &mut Cx<'_>,
-        command: Result<Command, Failure>,
-        data: &[u8],
+        command: Command,
+        data: &mut Data<'_>,
         bytes: usize,
     ) {
         if !cx.worker.is_running(cx.id) {
@@ -83,13 +91,18 @@ impl Job {
         }
 
         self.held_bytes = self.held_bytes.saturating_add(bytes);
-        let applied = command.and_then(|command| self.apply(cx, command, data));
+        let applied = self.apply(cx, command, data);
         if let Err(failure) = applied.and_then(|()| self.check_memory(cx)) {
             self.fail(cx, failure);
         }
     }
 
-    fn apply(&mut self, cx: &mut Cx<'_>, command: Command, data: &[u8]) -> Result<(), Failure> {
+    fn apply(
+        &mut self,
+        cx: &mut Cx<'_>,
+        command: Command,
+        data: &mut Data<'_>,
+    ) -> Result<(), Failure> {
         match command {
             Command::EndTry { step, outcome } => self.end_try(cx, step, outcome, data)?,
             Command::Emit { origin, data: span } if origin.is_some() || !self.is_over => {
@@ -111,6 +124,7 @@ impl Job {
 
             Command::Ask { name, entry, is_eager, lock } => {
                 let ask = self.ask_of(entry, data)?;
+                let lock = lock.map(|lock| clipped(lock, LOCK_BYTES_MAX));
                 let run = self.go_on(cx)?;
                 let operation = run.ask(name, ask, lock.as_deref())?;
                 if is_eager {
@@ -119,6 +133,7 @@ impl Job {
                 self.operations += 1;
             }
             Command::Wait { request, operations, is_race, keeps_failures, lock } => {
+                let lock = lock.map(|lock| clipped(lock, LOCK_BYTES_MAX));
                 let need = if is_race { Need::One } else { Need::All };
                 let wait = self.wait(cx, request, operations, need, lock.as_deref())?;
                 if keeps_failures {
@@ -186,7 +201,7 @@ impl Job {
         &mut self,
         cx: &mut Cx<'_>,
         outcome: Outcome,
-        data: &[u8],
+        data: &mut Data<'_>,
     ) -> Result<(), Failure> {
         let outcome = match outcome {
             Outcome::Result(span) => Ok(self.read(span, data)?),
@@ -234,6 +249,7 @@ impl Job {
                 distinct.push(*operation);
             }
         }
+        self.held_bytes = self.held_bytes.saturating_add(LISTED_BYTES * distinct.len());
         if need == Need::One && distinct.is_empty() {
             return Err(misuse("a race has no operation"));
         }
@@ -293,7 +309,7 @@ impl Job {
         cx: &mut Cx<'_>,
         step: OperationId,
         outcome: TryOutcome,
-        data: &[u8],
+        data: &mut Data<'_>,
     ) -> Result<(), Failure> {
         // The try may have crossed with its `abort_try`.
         if self.tried.get(&self.known(step)?) != Some(&true) {
@@ -329,6 +345,7 @@ impl Job {
             Read::Keys => StatePart::Keys,
         };
 
+        self.held_bytes = self.held_bytes.saturating_add(READ_BYTES);
         if !is_ordered {
             self.ask_unordered(cx, Pending::Read(request, part));
         } else if !self.is_over {
@@ -338,7 +355,7 @@ impl Job {
         Ok(())
     }
 
-    fn ask_of(&mut self, entry: Entry, data: &[u8]) -> Result<Ask, Failure> {
+    fn ask_of(&mut self, entry: Entry, data: &mut Data<'_>) -> Result<Ask, Failure> {
         let mut new_task = |task: serde_json::Value, input| {
             let input = Payload::Inline(self.read(input, data)?);
             Ok(NewTask { options: task.to_string(), input })
@@ -366,8 +383,8 @@ impl Job {
         is_known.then_some(operation).ok_or_else(|| misuse("it names an unknown operation"))
     }
 
-    fn read(&mut self, span: Span, data: &[u8]) -> Result<Bytes, Failure> {
-        let bytes = span.read(data).ok_or_else(|| misuse("its data lies outside the batch"))?;
+    fn read(&mut self, span: Span, data: &mut Data<'_>) -> Result<Bytes, Failure> {
+        let bytes = data.read(span).ok_or_else(|| misuse("its data lies outside the batch"))?;
         self.held_bytes = self.held_bytes.saturating_add(bytes.len());
         Ok(bytes)
     }
@@ -385,9 +402,9 @@ impl Job {
 
     /// The outcomes of running tries would add to the memory, so they are not waited for.
     fn on_too_large(&mut self, cx: &mut Cx<'_>) -> Failure {
-        let running = std::mem::take(&mut self.tried).into_keys();
+        self.tried.clear();
         if let Ok(run) = cx.run() {
-            running.for_each(|step| run.on_try_cancelled(step));
+            run.cancel_tries();
         }
         self.pending.clear();
 

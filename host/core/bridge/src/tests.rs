@@ -119,7 +119,11 @@ fn failed_attempt_records_its_running_step_first() {
 
     let raised = json!({ "kind": { "operation": 0 }, "summary": "no quote" });
     layer.send(&[json!({ "abandon": 2 }), json!({ "return": { "failure": raised } })]);
-    assert_eq!(types(&layer.pass(Duration::from_secs(120))), NONE);
+    assert_eq!(types(&layer.pass(Duration::from_secs(599))), NONE);
+
+    // The step is on a thread, which cannot be cancelled.
+    assert_eq!(types(&layer.pass(Duration::from_secs(1))), ["cancel_try"]);
+    layer.pass(Duration::from_secs(3600));
     assert_eq!(layer.endings, NONE);
 
     layer.send(&[succeed(1), json!("end")]);
@@ -139,6 +143,57 @@ fn result_does_not_wait_for_the_loser_of_a_race() {
 }
 
 #[test]
+fn end_that_crosses_with_a_try_ends_the_attempt() {
+    let mut layer = Layer::new();
+    layer.post(&[step("pay"), wait(1, &[0]), quiet()]);
+
+    let raised = json!({ "kind": "retryable", "summary": "no such file" });
+    layer.post(&[json!({ "return": { "failure": raised } }), json!("end")]);
+
+    assert_eq!(layer.endings, ["failed: no such file"]);
+}
+
+#[test]
+fn no_try_begins_after_the_return() {
+    let mut layer = Layer::new();
+    let retried = json!({ "ask": { "name": "quote", "entry": { "step": { "retries": 1 } } } });
+    layer.send(&[json!("threads"), retried, wait(1, &[0]), step("pay"), wait(2, &[1])]);
+    layer.send(&[fail(0)]);
+
+    let raised = json!({ "kind": "retryable", "summary": "gave up" });
+    assert_eq!(types(&layer.send(&[json!({ "return": { "failure": raised } })])), NONE);
+    assert_eq!(types(&layer.pass(Duration::from_secs(2))), NONE);
+
+    layer.send(&[succeed(1), json!("end")]);
+    assert_eq!(layer.endings, ["failed: gave up"]);
+}
+
+#[test]
+fn unreadable_end_of_a_try_pauses_the_run_at_once() {
+    let mut layer = Layer::new();
+    layer.send(&[step("pay"), wait(1, &[0]), quiet()]);
+
+    layer.send(&[json!({ "end_try": { "step": 0, "outcome": { "failure": { "kind": 7 } } } })]);
+
+    assert!(layer.endings[0].starts_with("paused: the step `pay` failed"), "{:?}", layer.endings);
+}
+
+#[test]
+fn small_batch_cannot_be_multiplied() {
+    let copies = wait(2, &[0; 50_000]);
+    let child = |name| json!({ "ask": { "name": name, "entry": { "child": { "task": {}, "input": [0, 8] } } } });
+
+    for commands in [vec![copies, quiet()], vec![child("a"), child("b")]] {
+        let mut layer = Layer::new();
+        layer.bridge.limit_memory(1 << 20);
+        layer.send(&[step("pay"), wait(1, &[0]), quiet()]);
+        layer.send(&[succeed(0)]);
+
+        assert_eq!(types(&layer.send(&commands)), ["stop"]);
+    }
+}
+
+#[test]
 fn abandoned_step_is_cancelled_and_runs_again_for_another_wait() {
     let mut layer = Layer::new();
     layer.send(&[step("slow"), wait(1, &[0]), quiet()]);
@@ -155,7 +210,7 @@ fn misuse_ends_only_its_attempt_and_writes_nothing() {
         wait(1, &[7]),
         succeed(3),
         json!({ "set_aside": 0 }),
-        json!({ "output": [1, 9] }),
+        json!({ "output": [1, 99] }),
         json!({ "output": [2, 1] }),
         json!({ "wait": { "request": 1, "operations": [], "is_race": true } }),
         json!({ "save": 1 }),
@@ -216,7 +271,7 @@ fn job_that_holds_too_much_fails() {
         layer.send(&Vec::from_iter((0..500).map(flood)));
         assert_eq!(layer.endings, NONE);
 
-        layer.send(&Vec::from_iter((500..5000).map(flood)));
+        layer.send(&Vec::from_iter((500..3000).map(flood)));
         assert!(layer.endings[0].contains("more than 1 MiB"), "{:?}", layer.endings);
     }
 }

@@ -71,7 +71,10 @@ impl Job {
             (Waiting::Outcomes { operations, need, .. }, Ok(Turn::End(deliveries))) => {
                 let met = cx.run().map(|run| run.last_met().to_vec()).unwrap_or_default();
                 let deliveries = met.into_iter().zip(deliveries).collect();
-                let outcomes = self.outcomes(cx, &operations, need, deliveries);
+                let Some(outcomes) = self.outcomes(cx, &operations, need, deliveries) else {
+                    let failure = self.on_too_large(cx);
+                    return self.fail(cx, failure);
+                };
                 cx.outbox.push(&News::Outcomes { job, request, outcomes });
             }
             (Waiting::Read(_, part), Ok(_turn)) => {
@@ -126,6 +129,9 @@ impl Job {
             Pending::Read(request, part) => match cx.state().map(|state| read(state, part)) {
                 Ok(Poll::Pending) => None,
                 Ok(Poll::Ready(Ok(value))) => {
+                    let bytes = value.as_ref().map_or(0, Bytes::len);
+                    self.held_bytes = self.held_bytes.saturating_add(bytes);
+
                     let data = value.map(|value| cx.outbox.attach(&value));
                     Some(News::Value { job, request: *request, data, error: None })
                 }
@@ -176,24 +182,29 @@ impl Job {
         lists.sum::<usize>() + REQUEST_BYTES * self.pending.len()
     }
 
-    /// The core has delivered each operation once, however often the wait lists it.
+    /// The core has delivered each operation once, however often the wait lists it. Returns `None`
+    /// if the copies would exceed the limit on memory.
     fn outcomes(
         &self,
         cx: &mut Cx<'_>,
         listed: &[OperationId],
         need: Need,
         deliveries: Vec<(OperationId, quorate_worker::Delivery)>,
-    ) -> Vec<Delivery> {
+    ) -> Option<Vec<Delivery>> {
         let is_as_listed = need == Need::One || deliveries.len() == listed.len();
         let described = deliveries
             .into_iter()
             .map(|(operation, delivery)| self.describe(cx.outbox, operation, delivery));
         if is_as_listed {
-            return described.collect();
+            return Some(described.collect());
         }
 
         let by_operation: BTreeMap<_, _> = described.map(|one| (one.operation, one)).collect();
-        listed.iter().filter_map(|operation| by_operation.get(operation).cloned()).collect()
+        let copies = || listed.iter().filter_map(|operation| by_operation.get(operation));
+        let texts = copies().flat_map(|one| [&one.error, &one.types]).flatten();
+
+        let bytes = size_of::<Delivery>() * listed.len() + texts.map(String::len).sum::<usize>();
+        (bytes <= cx.bytes_max).then(|| copies().cloned().collect())
     }
 
     fn describe(

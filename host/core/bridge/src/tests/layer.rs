@@ -58,11 +58,11 @@ impl Layer {
         assert_eq!(types(&self.news()), ["start"]);
     }
 
-    /// Applies commands of the current job, whose data is `12`, without taking the news.
+    /// Applies commands of the current job, with enough data for small results, without taking the news.
     pub(super) fn post(&mut self, commands: &[Value]) {
         let pairs: Vec<_> = commands.iter().map(|command| json!([self.job, command])).collect();
         let messages = json!(pairs).to_string();
-        self.bridge.on_batch(self.now, messages.as_bytes(), b"12").expect("a valid batch");
+        self.bridge.on_batch(self.now, messages.as_bytes(), b"12345678").expect("a valid batch");
         self.serve();
     }
 

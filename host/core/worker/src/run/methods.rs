@@ -209,6 +209,11 @@ impl Run {
         self.scheduler.on_try_cancelled(step);
     }
 
+    /// Counts every running try as cancelled, because none will report its end.
+    pub fn cancel_tries(&mut self) {
+        self.scheduler.cancel_tries();
+    }
+
     /// None of the handler's code has seen this failure, so going on does not record it.
     pub fn set_aside(&mut self, operation: OperationId) {
         self.scheduler.set_aside(operation);

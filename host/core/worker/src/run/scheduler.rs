@@ -200,6 +200,7 @@ impl Scheduler {
 
         self.operations.iter().map(of_operation).chain(waits).sum::<usize>()
             + self.journal.held_bytes()
+            + ITEM_BYTES * (self.arrived.len() + self.refusals.len())
             + self.saves.held_bytes()
             + self.events.buffer.held_bytes()
     }
@@ -338,8 +339,8 @@ impl Scheduler {
             let operation = &self.operations[*id];
             let mut waits = operation.waits.iter().filter_map(|wait| self.waits.get(*wait));
             let is_awaited = waits.any(|wait| !wait.is_dormant && wait.offer.is_none());
-            operation.phase == Phase::New
-                && (is_awaited || operation.is_eager || operation.is_child())
+            let is_eager = operation.is_eager && !(operation.is_shared && self.shared.has_returned);
+            operation.phase == Phase::New && (is_awaited || is_eager || operation.is_child())
         });
         self.new.first().map(|id| self.operations[*id].name.clone())
     }

@@ -21,6 +21,8 @@ use crate::failure::Failure;
 
 /// The encoding of a change apart from its key, if its value is a blob.
 const CHANGE_BYTES: usize = 64;
+/// The memory that a read is taken to need before its answer has come.
+const OPEN_READ_BYTES: usize = 16 << 10;
 
 pub(super) type Changes = BTreeMap<String, Change>;
 
@@ -249,7 +251,7 @@ impl TurnState {
         let tails = tails.values().map(|tail| tail.as_ref().map_or(0, Bytes::len));
 
         let read: usize = stored.chain(tails).map(|bytes| ITEM_BYTES + bytes).sum();
-        read + footprint::of_changes(changes)
+        read + footprint::of_changes(changes) + OPEN_READ_BYTES * self.reads.open()
     }
 
     pub(super) fn take_unsaved(&mut self) -> Changes {

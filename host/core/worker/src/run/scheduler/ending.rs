@@ -6,7 +6,6 @@ use quorate_types::Time;
 use quorate_types::workflow::{EntryKind, JournalEntry, note};
 
 use super::Scheduler;
-use super::shared_steps::AFTER_FAILURE_MAX;
 use crate::failure::{Failure, Interruption, Permanence, WorkflowFailure, retry_command};
 use crate::functions::{Mode, OnFailure};
 use crate::run::history::is_old;
@@ -32,8 +31,10 @@ impl Scheduler {
             self.fail_running_steps(&error.reason);
         }
 
-        let drain = if self.has_running_shared_steps() { AFTER_FAILURE_MAX } else { DRAIN_MAX };
-        self.ending.get_or_insert((ending, self.now + drain));
+        // The end of the attempt would not stop a shared step, which the next one would repeat.
+        let deadline =
+            if self.has_running_shared_steps() { Time(u64::MAX) } else { self.now + DRAIN_MAX };
+        self.ending.get_or_insert((ending, deadline));
         self.note_failures();
     }
 

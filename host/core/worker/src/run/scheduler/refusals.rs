@@ -24,6 +24,10 @@ struct UnderLock {
 }
 
 impl Refusals {
+    pub(super) const fn len(&self) -> usize {
+        self.under_lock.len() + self.never_polled.len()
+    }
+
     /// The function has asked for these operations, or begins to await them.
     pub(super) fn on_used(
         &mut self,

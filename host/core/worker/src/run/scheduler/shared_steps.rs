@@ -16,9 +16,9 @@ use crate::run::operation::{OperationId, Phase};
 
 /// The time for which a step that no branch waits for any more may still hold up the attempt.
 const ABANDONED_MAX: Duration = Duration::from_secs(10);
-/// The same after a failure, when the next attempt would repeat the step. It needs a limit, because
-/// the step may wait for the branch that has failed.
-pub(super) const AFTER_FAILURE_MAX: Duration = Duration::from_secs(600);
+/// After a failure, the next attempt would repeat the step, so it is cancelled only after this long.
+/// That needs a limit, because the step may wait for the branch that has failed.
+const AFTER_FAILURE_MAX: Duration = Duration::from_secs(600);
 
 /// An instruction for the function of a shared step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,6 +113,16 @@ impl Scheduler {
         }
     }
 
+    /// The layer will report the end of no try, including one whose order it has not got.
+    pub(in crate::run) fn cancel_tries(&mut self) {
+        self.shared.orders.clear();
+
+        let running: Vec<_> = self.running.keys().copied().collect();
+        for id in running {
+            self.on_try_cancelled(id);
+        }
+    }
+
     /// A branch waits for these operations, so the attempt no longer gives up on them.
     pub(super) fn on_wanted(&mut self, operations: &[OperationId]) {
         for id in operations {
@@ -141,6 +151,7 @@ impl Scheduler {
             }
 
             step.give_up_at.get_or_insert(deadline);
+            step.would_repeat = will_repeat;
             if !follows_failure && step.is_in_try() {
                 self.shared.order(Order::Cancel(id));
             }
@@ -154,7 +165,8 @@ impl Scheduler {
     pub(in crate::run) fn give_up_overdue_steps(&mut self) {
         for (id, step) in &mut self.running {
             if step.give_up_at.take_if(|at| *at <= self.now).is_some() {
-                step.is_given_up = true;
+                // A function that cannot be cancelled must not run beside its own repetition.
+                step.is_given_up = !step.would_repeat;
                 self.shared.order(Order::Cancel(*id));
             }
         }

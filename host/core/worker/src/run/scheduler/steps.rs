@@ -42,6 +42,8 @@ pub(super) struct Running {
     pub(super) give_up_at: Option<Time>,
     /// Whether the step holds up nothing any more. Its outcome is still recorded.
     pub(super) is_given_up: bool,
+    /// Whether a failure has taken its waits away, so that another attempt would run it again.
+    pub(super) would_repeat: bool,
 }
 
 impl Running {
@@ -65,6 +67,7 @@ impl Scheduler {
             is_pause_refused: false,
             give_up_at: None,
             is_given_up: false,
+            would_repeat: false,
         };
         self.operations[id].phase = Phase::Running;
         self.running.insert(id, step);

@@ -44,6 +44,10 @@ impl Reads {
         }
     }
 
+    pub(super) const fn open(&self) -> usize {
+        self.open.len()
+    }
+
     pub(super) fn take_failure(&mut self, part: &StatePart) -> Option<Failure> {
         self.failures.remove(part)
     }
