@@ -17,7 +17,7 @@ const TRY_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 #[serde(deny_unknown_fields)]
 pub struct Settings {
     /// The handlers, by capability.
-    handlers: BTreeMap<String, Handler>,
+    handlers: BTreeMap<String, Served>,
     /// The version of their code.
     version: Option<String>,
     /// Absent if the worker only checks replays, or if a node hosts it.
@@ -26,7 +26,7 @@ pub struct Settings {
 
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Handler {
+struct Served {
     /// Whether a replay goes on after a divergence.
     #[serde(default)]
     is_lenient: bool,
@@ -55,7 +55,7 @@ struct Agent {
 impl Settings {
     /// The handlers.
     pub fn functions(&self) -> Functions {
-        let function = |handler: &Handler| Function {
+        let function = |handler: &Served| Function {
             mode: if handler.is_lenient { Mode::Lenient } else { Mode::Strict },
             on_failure: match handler.on_failure {
                 None => OnFailure::PauseWorkflows,

@@ -166,7 +166,7 @@ class Execution:
 
         deadline = time.monotonic() + timeout
         while not self.is_cancelled() and (left := deadline - time.monotonic()) > 0:
-            on_stop.wait(min(left, platform.patience or threading.TIMEOUT_MAX))
+            on_stop.wait(min(left, platform.block_max or threading.TIMEOUT_MAX))
         return self._is_stopped
 
     def report(self, done_ppm: int, note: str) -> None:

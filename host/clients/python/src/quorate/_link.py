@@ -35,7 +35,7 @@ class Platform:
     """The system's threads. The sandbox has a subclass."""
 
     # Seconds after which a thread that waits fetches the news itself, in case the loop is blocked.
-    patience: float | None = 0.05
+    block_max: float | None = 0.05
 
     def start_thread(self, target: Callable[[], object], leash: Leash | None = None) -> None:
         """Only the thread of a step has a `leash`."""

@@ -19,7 +19,7 @@ use crate::jobs::Jobs;
 use crate::net::{Fault, Requests, Ticket};
 use crate::run::Cache;
 
-/// It only limits the time for which an upload waits for space.
+/// The node times the requests, so this limits only the wait of an upload for space.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// A node has a core for each instance, so each caches few journals.
 const CACHE_BYTES_MAX: usize = 2 << 20;

@@ -66,7 +66,7 @@ class Core:
 
 class _Sandbox(Platform):
     # Every wait runs the scheduler, which takes the news.
-    patience = None
+    block_max = None
 
     def start_thread(self, target: Callable[[], object], leash: Leash | None = None) -> None:
         """A worker lets a thread run on that it has left behind. Here, it would hold up all others."""

@@ -94,7 +94,7 @@ class Branches:
             if to_run:
                 await to_run()
             else:
-                latch.acquire(timeout=layer.platform.patience or -1)
+                latch.acquire(timeout=layer.platform.block_max or -1)
 
     def _is_shielded(self, wait: Wait) -> bool:
         """A task group must not cancel a compensation because a sibling has raised `Cancelled`."""
