@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_api::{ApiOptions, local};
-use quorate_types::http_egress::{EgressRequest, INTERNAL_URL};
+use quorate_types::http_egress::{EgressRequest, INTERNAL_URL, LocalApi as _};
 use tokio::time::{Instant, timeout_at};
 
 use crate::server::TOKEN;

@@ -110,8 +110,9 @@ class Tasks(Case):
                 raise PermanentError("not yet")
 
         self.serve(work)
-        with self.assertLogs("quorate"):
+        with self.assertLogs("quorate") as logged:
             self.assertEqual({client.wait(id).state for id in (a, b, c)}, {"dead-letter"})
+            until(lambda: logged.output)
         self.assertEqual(ids(client.tasks(state="dead-letter")), [a, b, c])
         self.assertEqual(len(client.why(a).decisions), 1)
         fixed.set()

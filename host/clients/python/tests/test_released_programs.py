@@ -8,7 +8,7 @@ import sys
 import unittest
 from datetime import UTC, datetime
 
-from waiting import WAIT
+from waiting import WAIT, until
 
 from quorate import Job, PermanentError, QuorateError
 from quorate.testing import LocalCluster
@@ -96,18 +96,19 @@ class PermanentErrors(Case):
                 task = self.client.wait(self.client.submit("work", message), timeout=WAIT)
                 with self.assertRaises(QuorateError) as raised:
                     self.client.call("work", message, timeout=WAIT)
+                until(lambda: any("in reject" in line for line in logged.output))
 
             self.assertEqual(task.error, f"Rejected: {message}")
             self.assertIn(f"Rejected: {message}", str(raised.exception))
-            self.assertIn("in reject", logged.output[0])
 
     def test_misuse_of_the_library_keeps_its_trace(self):
         def misuse(job: Job):
             job.first([])
 
         self.serve(misuse)
-        with self.assertLogs("quorate", "WARNING"):
+        with self.assertLogs("quorate", "WARNING") as logged:
             task = self.client.wait(self.client.submit("work"), timeout=WAIT)
+            until(lambda: logged.output)
         self.assertIn("in misuse", task.error)
 
 

@@ -36,7 +36,7 @@ class SkippedWaits(Case):
 
     def test_denied_refund_is_not_paid(self):
         turn = self.deny_after_a_deploy()
-        self.assertIn("without asking for the signal 'approve'", self.paused(turn).error)
+        self.assertIn("without asking for the recorded `approve`", self.paused(turn).error)
         self.assertEqual(len(self.build(sessions={"chat": self.refunds(100)}).check_replay()), 1)
 
         self.chat(self.refunds(10), "v1")

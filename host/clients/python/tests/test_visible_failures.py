@@ -31,9 +31,10 @@ class Logged(Case):
         self.handler = logging.handlers.BufferingHandler(10_000)
         self.enterContext(mock.patch.multiple(log, disabled=False, handlers=[self.handler]))
 
-    def logged(self, text):
+    def logged(self, text, task=""):
+        """The worker of an earlier test may still be logging, so a test can name its task."""
         lines = map(logging.Formatter().format, list(self.handler.buffer))
-        return [line for line in lines if text in line]
+        return [line for line in lines if text in line and task in line]
 
 
 class Workers(Logged):
@@ -43,10 +44,10 @@ class Workers(Logged):
         self.skip_time(600)
 
         self.assertGreater(self.client.task(id).attempts, 10)
-        headings = [line.partition("\n")[0] for line in self.logged("in call_bank")]
-        self.assertEqual(len(headings), 2, headings)
-        self.assertRegex(headings[0], f"^{id}: the step `charge` failed")
-        self.assertRegex(headings[1], f"^{id}: .* failed: StepFailed")
+        [ending] = until(lambda: self.logged("task failed", id))
+        [stack] = self.logged("in call_bank", id)
+        self.assertRegex(stack, f"^{id}: the step `charge` failed")
+        self.assertRegex(ending, f"^{id}: task failed: StepFailed")
 
     def test_step_that_is_retried_and_caught_is_logged_with_its_stack(self):
         def flow(job):
@@ -56,8 +57,9 @@ class Workers(Logged):
                 return "caught"
 
         self.flow(flow)
-        self.assertEqual(self.result(self.begin()).text, "caught")
-        self.assertEqual(len(self.logged("in call_bank")), 1)
+        id = self.begin()
+        self.assertEqual(self.result(id).text, "caught")
+        self.assertEqual(len(until(lambda: self.logged("in call_bank", id))), 1)
 
 
 class Waits(Logged):
@@ -110,7 +112,7 @@ class Drains(Logged):
         until(lambda: "$running/slow" in self.journal(id))
 
         self.deployed.stop()
-        [progress, *_] = until(lambda: self.logged("draining; "))
+        [progress, *_] = until(lambda: self.logged("draining; ", id))
         self.assertRegex(progress, f"1 running, for at most (600|5[0-9][0-9]) s more: {id}")
 
         may_end.set()
@@ -121,9 +123,9 @@ class Drains(Logged):
 class ChildProcesses(Logged):
     def test_failing_step_is_logged_by_the_worker(self):
         self.flow(pay, process=True)
-        self.begin()
-        until(lambda: self.logged("the step `charge` failed"))
-        self.assertIn("in call_bank", self.logged("the step `charge` failed")[0])
+        id = self.begin()
+        [line, *_] = until(lambda: self.logged("the step `charge` failed", id))
+        self.assertIn("in call_bank", line)
 
     def test_step_that_holds_the_gil_is_noted_as_running(self):
         self.flow(lambda job: job.step("hog", ctypes.PyDLL(None).sleep, WAIT), process=True)

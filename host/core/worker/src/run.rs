@@ -187,7 +187,9 @@ impl Run {
         turn.poll(cx);
 
         for part in self.scheduler.unread.clone() {
-            if let Poll::Ready(read) = turn.require(&part) {
+            if turn.has_refusal(&part) {
+                self.scheduler.unread.remove(&part);
+            } else if let Poll::Ready(read) = turn.require(&part) {
                 self.scheduler.unread.remove(&part);
                 read.unwrap_or_else(|error| self.scheduler.stop(Err(error)));
             }

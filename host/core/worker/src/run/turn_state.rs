@@ -233,6 +233,13 @@ impl TurnState {
         is_known
     }
 
+    /// Whether a node has refused to read the end of a value that is no list. The reader gets that
+    /// error, as it does if the value is at hand.
+    pub(super) fn has_refusal(&self, part: &StatePart) -> bool {
+        let is_lasting = |error: &Failure| !error.retry && !error.has_lost_lease;
+        matches!(part, StatePart::Last(..)) && self.reads.failure(part).is_some_and(is_lasting)
+    }
+
     /// Like [`Self::request`], and takes the error of a read that has failed.
     pub(super) fn require(&mut self, part: &StatePart) -> Poll<Result<(), Failure>> {
         if let Some(error) = self.reads.take_failure(part) {

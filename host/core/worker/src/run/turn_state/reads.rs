@@ -48,6 +48,10 @@ impl Reads {
         self.open.len()
     }
 
+    pub(super) fn failure(&self, part: &StatePart) -> Option<&Failure> {
+        self.failures.get(part)
+    }
+
     pub(super) fn take_failure(&mut self, part: &StatePart) -> Option<Failure> {
         self.failures.remove(part)
     }
