@@ -166,7 +166,10 @@ impl Job {
 
             Command::Output(span) => {
                 let part = self.read(span, data)?;
-                cx.worker.feed(cx.id).map_or(Ok(()), |feed| feed.append(&part))?;
+                // This is no fault of a workflow method, so it must not pause a plain task.
+                if let Some(Err(too_large)) = cx.worker.feed(cx.id).map(|feed| feed.append(&part)) {
+                    self.finish(cx, Err(too_large));
+                }
             }
             Command::AwaitSpace(request) => self.ask_unordered(cx, Pending::Space(request)),
             Command::Progress { done_ppm, note } => {
@@ -207,7 +210,11 @@ impl Job {
             Outcome::Result(span) => Ok(self.read(span, data)?),
             Outcome::Failure(raised) => Err(failure_of(cx, *raised)),
         };
+        self.finish(cx, outcome);
+        Ok(())
+    }
 
+    fn finish(&mut self, cx: &mut Cx<'_>, outcome: Result<Bytes, Failure>) {
         if let Ok(run) = cx.run() {
             // The handler has not seen these failures, so its return must not record them.
             let unseen = self.on_their_way.values().flatten();
@@ -219,7 +226,6 @@ impl Job {
         self.waits.clear();
         self.wait_ids.clear();
         cx.worker.on_outcome(cx.now, cx.id, outcome);
-        Ok(())
     }
 
     /// The handler makes a request, so it is not quiet.

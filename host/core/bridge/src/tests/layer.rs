@@ -72,7 +72,7 @@ impl Layer {
     }
 
     pub(super) fn pass(&mut self, time: Duration) -> Vec<Value> {
-        self.now = self.now + time;
+        self.now += time;
         self.bridge.on_timeout(self.now);
         self.serve();
         self.news()
