@@ -100,7 +100,8 @@ class Hosts(test_workflows.Case):
 
     def test_replay_checker_on_uvloop(self):
         interpreter = str(CLIENTS / "replay/workers/worker.py")
-        program = f"{UVLOOP}import runpy; runpy.run_path({interpreter!r})"
-        worker = shlex.join([sys.executable, "-c", program])
+        # The checker replaces the last argument by a changed copy of the file.
+        program = f"{UVLOOP}import runpy, sys; runpy.run_path(sys.argv[1])"
+        worker = shlex.join([sys.executable, "-c", program, interpreter])
         checker = self.python("-m", "replay", os.environ["QUORATE_BIN"], "--python", worker)
         self.assertEqual(checker.wait(), 0)
