@@ -157,8 +157,14 @@ def foreign_results(run: Run) -> Iterator[str]:
 
 def ignored_cancels(run: Run) -> Iterator[str]:
     for attempt, events in run.attempts.items():
-        for event in itertools.dropwhile(lambda event: event.kind != "cancel", events):
-            if event.kind == "ask":
+        first = next((event for event in events if event.kind == "ask"), None)
+        is_cancelled = False
+
+        for event in events:
+            # A handler asks for a name only once, so its lease has been delivered again.
+            is_restart = event == first
+            is_cancelled = event.kind == "cancel" or (is_cancelled and not is_restart)
+            if is_cancelled and event.kind == "ask":
                 yield f"went on after a cancel: attempt {attempt} asked for {event.name}"
 
 
