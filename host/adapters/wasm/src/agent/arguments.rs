@@ -71,6 +71,7 @@ pub(super) fn submission(given: tasks::Spec, trace: TraceId) -> Result<Submissio
     spec.retry.attempts_max = given.attempts_max.unwrap_or(spec.retry.attempts_max);
     check_task_addressable(&spec).map_err(fault)?;
 
-    let (counts_lost, delay_ms) = (given.attempts_max.is_some(), given.delay_ms.unwrap_or(0));
+    let counts_lost = given.attempts_max.is_some();
+    let delay_ms = given.delay_ms.unwrap_or(0);
     Ok(Submission { spec, nonce: Default::default(), counts_lost, delay_ms })
 }

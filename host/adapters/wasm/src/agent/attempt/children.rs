@@ -133,7 +133,8 @@ impl Attempt {
         options: ChildOptions,
         session: Option<SessionTarget>,
     ) -> Result<String, Fault> {
-        let (queue, priority) = (options.queue.clone(), options.priority);
+        let queue = options.queue.clone();
+        let priority = options.priority;
         let attempts_max = options.attempts_max;
         let given = tasks::Spec {
             capabilities: vec![capability],
