@@ -96,10 +96,11 @@ class PermanentErrors(Case):
                 task = self.client.wait(self.client.submit("work", message), timeout=WAIT)
                 with self.assertRaises(QuorateError) as raised:
                     self.client.call("work", message, timeout=WAIT)
-                until(lambda: any("in reject" in line for line in logged.output))
+                until(lambda: any(task.id in line for line in logged.output))
 
             self.assertEqual(task.error, f"Rejected: {message}")
             self.assertIn(f"Rejected: {message}", str(raised.exception))
+            self.assertIn("in reject", next(line for line in logged.output if task.id in line))
 
     def test_misuse_of_the_library_keeps_its_trace(self):
         def misuse(job: Job):
