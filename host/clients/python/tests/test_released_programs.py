@@ -96,7 +96,7 @@ class PermanentErrors(Case):
                 task = self.client.wait(self.client.submit("work", message), timeout=WAIT)
                 with self.assertRaises(QuorateError) as raised:
                     self.client.call("work", message, timeout=WAIT)
-                until(lambda: any(task.id in line for line in logged.output))
+                until(lambda id=task.id, lines=logged.output: any(id in line for line in lines))
 
             self.assertEqual(task.error, f"Rejected: {message}")
             self.assertIn(f"Rejected: {message}", str(raised.exception))
