@@ -53,24 +53,6 @@ pub struct Local {
     _open: watch::Sender<bool>,
 }
 
-impl Local {
-    /// Answers a request of the worker core that the node runs for `agent`, as on a worker's stream.
-    /// The caller has checked that the request is about one of that agent's tasks.
-    pub fn serve(
-        &self,
-        namespace: &str,
-        agent: &str,
-        request: WorkRequest,
-    ) -> ReplyFuture<Result<WorkAnswer, Box<Problem>>> {
-        let api = Arc::clone(&self.api);
-        let access = Access::Hosted(token_of(namespace, agent));
-        let account = api.account(None);
-
-        let input = Input::of_frame(api, access, account, TraceId::default(), REQUEST_TIMEOUT_MS);
-        Box::pin(async move { serve_hosted(&input, request).await })
-    }
-}
-
 fn token_of(namespace: &str, agent: &str) -> Arc<TokenInfo> {
     Arc::new(TokenInfo {
         name: format!("(agent {agent})"),
@@ -103,6 +85,20 @@ impl LocalApi for Local {
                 body: Box::new(ResponseBody(body)),
             })
         })
+    }
+
+    fn serve(
+        &self,
+        namespace: &str,
+        agent: &str,
+        request: WorkRequest,
+    ) -> ReplyFuture<Result<WorkAnswer, Box<Problem>>> {
+        let api = Arc::clone(&self.api);
+        let access = Access::Hosted(token_of(namespace, agent));
+        let account = api.account(None);
+
+        let input = Input::of_frame(api, access, account, TraceId::default(), REQUEST_TIMEOUT_MS);
+        Box::pin(async move { serve_hosted(&input, request).await })
     }
 
     fn lease_json(&self, lease: LeaseGrant) -> Bytes {

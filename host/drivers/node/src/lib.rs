@@ -52,7 +52,6 @@ pub use network::{
     check_in, check_in_by_token, join, resolve, until_removed, watch_membership,
 };
 pub use node::{Node, builtin_balancers, builtin_policies};
-pub use plugins::agent_env::AgentApi;
 pub use plugins::local_run::LocalMachine;
 pub use plugins::preflight;
 pub use plugins::trust::{builtin_plugins, program_name};

@@ -18,6 +18,7 @@ use quorate_signing::council::Signer;
 use quorate_storage::{DirectoryId, Identity, Log, LogOptions};
 use quorate_transport::Transport;
 use quorate_types::doctor::{DiskSpace, Resources};
+use quorate_types::http_egress::LocalApi;
 use quorate_types::service::BorrowedFuture;
 use quorate_types::span::Tracer;
 use quorate_types::text::error_chain;
@@ -32,7 +33,6 @@ use crate::error::StartError;
 use crate::metrics::MetricSources;
 use crate::network::{StartupState, TransportConnector, serve_joins};
 use crate::plugins::Components;
-use crate::plugins::agent_env::AgentApi;
 use crate::plugins::agent_env::SharedEnv;
 use crate::plugins::local_agents::LocalAgents;
 use crate::plugins::policies::Policies;
@@ -127,7 +127,7 @@ impl Node {
     }
 
     /// Gives the agents their API, for as long as the caller holds it. Workflows wait until then.
-    pub fn attach_api(&self, api: &Arc<AgentApi>) {
+    pub fn attach_api(&self, api: &Arc<dyn LocalApi>) {
         self.parts.shared_env.attach_api(api);
     }
 

@@ -8,10 +8,10 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_api::{ApiOptions, Secret, ServeError, Startup, Tls, serve_starting};
-use quorate_node::AgentApi;
 use quorate_node::{Certificates, Credentials, NodeConfig, PemPair, RetiredSecrets, StartupState};
 use quorate_types::NodeService;
 use quorate_types::doctor::Resources;
+use quorate_types::http_egress::LocalApi;
 use quorate_types::jwt::JwtVerifier;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpListener;
@@ -167,14 +167,8 @@ impl ApiServer {
     }
 
     /// Creates the API of the workers that the node hosts.
-    pub(super) fn local(&self, node: Arc<dyn NodeService>) -> anyhow::Result<Arc<AgentApi>> {
-        let local = Arc::new(quorate_api::local(node, self.options.clone())?);
-        let http = Arc::clone(&local);
-
-        let api = AgentApi::new(http, move |namespace, agent, request| {
-            local.serve(namespace, agent, request)
-        });
-        Ok(Arc::new(api))
+    pub(super) fn local(&self, node: Arc<dyn NodeService>) -> anyhow::Result<Arc<dyn LocalApi>> {
+        Ok(Arc::new(quorate_api::local(node, self.options.clone())?))
     }
 
     /// Completes when every connection that has carried `/v1/http` is closed.

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::problem::Problem;
 use crate::service::{ReplyFuture, Source};
 use crate::view::LeaseGrant;
+use crate::worker_stream::{WorkAnswer, WorkRequest};
 
 /// The URL under which a worker from source reaches its own node.
 pub const INTERNAL_URL: &str = "http://quorate.internal";
@@ -116,6 +118,15 @@ pub trait LocalApi: Send + Sync + 'static {
         agent: &str,
         request: EgressRequest,
     ) -> ReplyFuture<Result<EgressResponse, EgressError>>;
+
+    /// Answers a request of the worker core that the node runs for `agent`, as on a worker's stream.
+    /// The caller has checked that the request is about one of that agent's tasks.
+    fn serve(
+        &self,
+        namespace: &str,
+        agent: &str,
+        request: WorkRequest,
+    ) -> ReplyFuture<Result<WorkAnswer, Box<Problem>>>;
 
     /// Encodes a lease as a worker gets it from a poll.
     fn lease_json(&self, lease: LeaseGrant) -> Bytes;

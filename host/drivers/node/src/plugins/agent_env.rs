@@ -50,29 +50,12 @@ pub(crate) struct Role {
 }
 
 type Answer = ReplyFuture<Result<WorkAnswer, Box<Problem>>>;
-type Serve = dyn Fn(&str, &str, WorkRequest) -> Answer + Send + Sync;
-
-/// The API that a node's agents reach without a socket.
-pub struct AgentApi {
-    pub(super) http: Arc<dyn LocalApi>,
-    serve: Box<Serve>,
-}
-
-impl AgentApi {
-    /// `serve` takes an agent's namespace and name, and a request of its worker core.
-    pub fn new(
-        http: Arc<dyn LocalApi>,
-        serve: impl Fn(&str, &str, WorkRequest) -> Answer + Send + Sync + 'static,
-    ) -> Self {
-        Self { http, serve: Box::new(serve) }
-    }
-}
 
 pub(crate) struct SharedEnv {
     /// Set once the node runs. The reference is weak because the node owns the agents.
     service: OnceLock<Weak<dyn NodeService>>,
     /// The same for the API, which refers to the node too.
-    api: OnceLock<Weak<AgentApi>>,
+    api: OnceLock<Weak<dyn LocalApi>>,
     request_ids: Mutex<RequestIdAllocator>,
     http: HttpEgress,
 }
@@ -107,13 +90,13 @@ impl SharedEnv {
         assert!(is_first, "the service is attached only once");
     }
 
-    pub(crate) fn attach_api(&self, api: &Arc<AgentApi>) {
+    pub(crate) fn attach_api(&self, api: &Arc<dyn LocalApi>) {
         let is_first = self.api.set(Arc::downgrade(api)).is_ok();
         assert!(is_first, "the API is attached only once");
     }
 
     /// `None` while the node starts or stops.
-    pub(super) fn api(&self) -> Option<Arc<AgentApi>> {
+    pub(super) fn api(&self) -> Option<Arc<dyn LocalApi>> {
         self.api.get()?.upgrade()
     }
 
@@ -397,7 +380,7 @@ impl AgentEnv for AgentEnvironment {
             return held;
         }
         match self.shared_env.api() {
-            Some(api) => api.http.send(&self.namespace, &self.name, request),
+            Some(api) => api.send(&self.namespace, &self.name, request),
             None => {
                 let error = EgressErrorKind::Refused.because("the node is starting or stopping");
                 Box::pin(std::future::ready(Err(error)))
@@ -410,7 +393,7 @@ impl AgentEnv for AgentEnvironment {
             let error = RequestError::Unavailable("the node is starting or stopping".to_owned());
             return Box::pin(std::future::ready(Err(Box::new(error.into()))));
         };
-        (api.serve)(&self.namespace, &self.name, request)
+        api.serve(&self.namespace, &self.name, request)
     }
 
     fn is_draining(&self) -> bool {

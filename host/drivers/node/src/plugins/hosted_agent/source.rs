@@ -34,7 +34,7 @@ impl HostedAgent {
         let is_task = order.lease.is_some();
         let mut lease = order.lease.take().map(|lease| *lease);
         if let Some(lease) = lease.take_if(|_lease| !component.imports_core()) {
-            order.input = Payload::Inline(api.http.lease_json(lease));
+            order.input = Payload::Inline(api.lease_json(lease));
         }
         // The node must be able to stop while this work runs.
         drop(api);
