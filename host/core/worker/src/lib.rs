@@ -43,8 +43,8 @@ pub use self::functions::{Function, Functions, Mode, OnFailure};
 pub use self::job::{Feed, Response, StoredEvents};
 pub use self::net::{ChannelId, Fault, Ticket, Transmit};
 pub use self::run::{
-    Ask, Delivered, Delivery, Inspection, Need, OperationId, Order, Run, StatePart, StepOptions,
-    StepResult, TryId, Turn, TurnState, WaitId, step_key,
+    Ask, Delivered, Delivery, Inspection, Need, OperationId, Order, RESULTS_KEPT_BYTES_MAX, Run,
+    StatePart, StepOptions, StepResult, TryId, Turn, TurnState, WaitId, step_key,
 };
 pub use self::worker::{Config, Worker};
 

@@ -7,6 +7,7 @@
 mod children;
 mod ending;
 mod events;
+mod footprint;
 mod halt;
 mod link;
 mod state;
@@ -28,6 +29,7 @@ use quorate_worker::{Ask, Failure, OperationId, Run};
 use tokio::sync::OnceCell;
 
 use self::children::Children;
+use self::footprint::Footprint;
 pub(super) use self::halt::Halt;
 use self::link::{Ended, Link, Server};
 use self::steps::Steps;
@@ -136,7 +138,7 @@ impl Attempt {
                 env: Arc::clone(&self.env),
                 node: Arc::clone(&self.node),
                 console: Arc::clone(&self.console),
-                memory: Mutex::new(self.buffers.create(0)),
+                memory: Mutex::new(Footprint::new(self.buffers.create(0))),
                 verdict: Mutex::default(),
             };
             Ok(Link::start(server, self.grant().await?, !self.has_safe_defaults()))

@@ -7,6 +7,7 @@ use quorate_types::workflow::{JournalEntry, note};
 use quorate_types::{Payload, TaskId, Token};
 
 use super::cache::Cached;
+use super::results::Budget;
 use crate::blobs::{Downloads, OnOutage};
 use crate::context::Cx;
 use crate::failure::Failure;
@@ -22,12 +23,13 @@ pub(super) struct Changes {
     token: Option<Token>,
     after: u64,
     entries: Vec<JournalEntry>,
+    budget: Budget,
     ticket: Option<Ticket>,
 }
 
 impl Changes {
-    pub(super) const fn new(task: TaskId, token: Option<Token>, after: u64) -> Self {
-        Self { task, token, after, entries: Vec::new(), ticket: None }
+    pub(super) fn new(task: TaskId, token: Option<Token>, after: u64) -> Self {
+        Self { task, token, after, entries: Vec::new(), budget: Budget::default(), ticket: None }
     }
 
     /// Goes on after entries that have already arrived.
@@ -47,10 +49,11 @@ impl Changes {
 
             let answer = ready!(cx.answer(ticket));
             self.ticket = None;
-            let Ok(WorkAnswer::Journal(page)) = answer else {
+            let Ok(WorkAnswer::Journal(mut page)) = answer else {
                 return Poll::Ready(Err(refused(&answer.err().unwrap_or_else(Fault::unexpected))));
             };
 
+            self.budget.apply(&mut page.entries);
             self.entries.extend(page.entries);
             if !page.more {
                 return Poll::Ready(Ok(std::mem::take(&mut self.entries)));

@@ -44,6 +44,7 @@ use super::footprint::{self, ITEM_BYTES};
 use super::history::History;
 use super::journal::{Addition, Journal};
 use super::operation::{Operation, OperationId, Outcome, Phase};
+use super::results::Budget;
 use super::saves::Saves;
 use super::suspension::Blocked;
 use super::timers::NativeEvents;
@@ -64,6 +65,7 @@ pub(super) struct Scheduler {
     pub(super) events: Events,
     pub(super) waits: Waits,
     pub(super) cancellation: Cancellation,
+    results: Budget,
     history: History,
     native: NativeEvents,
     saves: Saves,
@@ -111,8 +113,9 @@ pub(super) struct Scheduler {
     pub(super) active_at: Time,
     /// The time at which the scheduler has to go on, even if nothing happens.
     pub(super) alarm: Option<Time>,
-    /// The wait whose values have to be fetched before anything else is delivered.
-    pub(super) fetch: Option<(WaitId, Vec<Payload>)>,
+    /// The wait whose values have to be fetched before anything else is delivered. Each value comes
+    /// with the `seq` of its entry.
+    pub(super) fetch: Option<(WaitId, Vec<(u64, Payload)>)>,
     /// The parts of the session's state that have to be fetched before anything is delivered.
     pub(super) unread: BTreeSet<StatePart>,
     /// Whether a write that may suspend the task is in flight.
@@ -142,6 +145,7 @@ impl Scheduler {
             events: Events::new(attempt),
             waits: Waits::default(),
             cancellation: Cancellation::new(now),
+            results: Budget::default(),
             history: History::default(),
             native: NativeEvents::new(now),
             saves: Saves::default(),
@@ -214,7 +218,8 @@ impl Scheduler {
     }
 
     /// Applies entries that have changed.
-    pub(super) fn merge(&mut self, changed: Vec<JournalEntry>) {
+    pub(super) fn merge(&mut self, mut changed: Vec<JournalEntry>) {
+        self.results.apply(&mut changed);
         let is_first = !self.journal.is_loaded();
         self.journal.merge(&changed);
         self.cancellation.refresh(self.now, &self.journal);
@@ -301,8 +306,9 @@ impl Scheduler {
             let is_failure = met().any(|operation| operation.outcome.error.is_some());
 
             if wait.values.is_none() {
-                let payloads: Vec<_> = met().map(Operation::payload).collect();
-                let inline = |payload: &Payload| match payload {
+                let payloads: Vec<_> =
+                    met().map(|it| (it.outcome.position.seq, it.payload())).collect();
+                let inline = |(_seq, payload): &(u64, Payload)| match payload {
                     Payload::Inline(data) => Some(data.clone()),
                     Payload::Blob { .. } => None,
                 };

@@ -12,9 +12,9 @@ use quorate_types::{Payload, Time};
 use self::draft::Draft;
 use self::sending::Sending;
 use super::reader::{Changes, Load};
+use super::results::Fetch;
 use super::suspension::Blocked;
 use super::{End, Run, WaitId};
-use crate::blobs::{Downloads, OnOutage};
 use crate::context::Cx;
 use crate::event::Event;
 use crate::failure::Failure;
@@ -35,6 +35,8 @@ pub(super) struct Writer {
     request: Option<Request>,
     /// The journal that came with the lease, until it is needed.
     leased: Option<Vec<JournalEntry>>,
+    /// The page that was last read for a result which the journal's copy leaves out.
+    reread: Vec<JournalEntry>,
     /// The number of additions that are to be written even while the function runs on.
     pub(super) needs_committed: usize,
     /// Whether the journal is known to have a cancel that the attempt has yet to read.
@@ -53,14 +55,14 @@ enum Request {
     /// A read, after a write that has committed this many additions, if any.
     Read(Changes, Option<usize>),
     Write(Box<Sending>),
-    Fetch(WaitId, Downloads),
+    Fetch(WaitId, Fetch),
 }
 
 enum Next {
     Load,
     Read,
     Write,
-    Fetch(WaitId, Vec<Payload>),
+    Fetch(WaitId, Vec<(u64, Payload)>),
     End(Result<(), Failure>),
     /// Nothing until the function acts, or until a time that the context knows.
     Rest,
@@ -82,6 +84,7 @@ impl Writer {
         Self {
             request: None,
             leased,
+            reread: Vec::new(),
             needs_committed: 0,
             needs_read: false,
             stay_deadline,
@@ -136,7 +139,7 @@ impl Run {
                 }
             },
             Next::Fetch(wait, payloads) => {
-                Some(Request::Fetch(wait, Downloads::new(payloads, OnOutage::Defer)))
+                Some(Request::Fetch(wait, Fetch::new(self.task, self.token, payloads)))
             }
             Next::End(ending) => {
                 return Poll::Ready(Some(ending.map_or_else(End::Failed, |()| End::Suspended)));
@@ -189,8 +192,8 @@ impl Run {
                     self.merge(written.entries, committed);
                 }
             }
-            Request::Fetch(wait, downloads) => {
-                let fetched = ready!(downloads.poll(cx));
+            Request::Fetch(wait, fetch) => {
+                let fetched = ready!(fetch.poll(cx, &mut self.writer.reread));
                 self.scheduler.fetch = None;
                 match (fetched, self.scheduler.waits.get_mut(*wait)) {
                     (Ok(values), Some(wait)) => wait.values = Some(values),

@@ -14,14 +14,14 @@ use quorate_types::http::{DeferTask, PauseTask, ResultEffects};
 use quorate_types::progress::Progress;
 use quorate_types::view::LeaseGrant;
 use quorate_types::worker_stream::{Finish, WorkAnswer, WorkRequest};
-use quorate_types::{TaskId, Time, cbor};
+use quorate_types::{TaskId, Time};
 use quorate_worker::{Event, Failure, Fault, Function, Functions, JobId, Log, Run, Worker};
 use tokio::task::JoinSet;
 
+use super::footprint::Footprint;
 use crate::agent::console::SharedConsole;
 use crate::agent::env::{AgentEnv, Level};
 use crate::agent::worker_core::{Answer, Clock, Core, Hosted, Node};
-use crate::memory::buffer::Buffer;
 
 /// The delay of a task that leaves a stopping node, in which its leader learns of the stop.
 const HANDOVER_DELAY_MS: u64 = 1_000;
@@ -53,8 +53,7 @@ pub(super) struct Server {
     pub(super) env: Arc<dyn AgentEnv>,
     pub(super) node: Arc<Node>,
     pub(super) console: SharedConsole,
-    /// Counts the core's copies of the journal and the state.
-    pub(super) memory: Mutex<Buffer>,
+    pub(super) memory: Mutex<Footprint>,
     pub(super) verdict: Mutex<Option<Verdict>>,
 }
 
@@ -262,14 +261,9 @@ impl Server {
 
     async fn keep_answer(self: Arc<Self>, request: WorkRequest) -> Result<WorkAnswer, Fault> {
         let answer = self.node.send(request).await?;
-
-        if matches!(answer, WorkAnswer::Written(_) | WorkAnswer::Journal(_) | WorkAnswer::State(_))
-        {
-            let reserved = self.memory.lock().reserve(cbor::length(&answer));
-            reserved.map_err(|_full| {
-                Fault::Unusable("the node has no memory for this attempt's journal".to_owned())
-            })?;
-        }
+        self.memory.lock().add(&answer).map_err(|_full| {
+            Fault::Unusable("the node has no memory for this attempt's journal".to_owned())
+        })?;
         Ok(answer)
     }
 
