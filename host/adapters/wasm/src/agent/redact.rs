@@ -79,7 +79,7 @@ impl Redactor {
 
     /// Hides the start of a secret that a guest has cut off. Such a cut is at the end of a line, or
     /// before a remark in parentheses.
-    fn hide_cuts(&self, mut redacted: String, original: &str, mark: Mark) -> String {
+    fn hide_cuts(&self, redacted: String, original: &str, mark: Mark) -> String {
         if original.len() < CUT_TEXT_BYTES_MIN {
             return redacted;
         }
@@ -88,7 +88,8 @@ impl Redactor {
         let mut ends: Vec<_> = ends.map(|(end, _text)| end).chain([redacted.len()]).collect();
         ends.sort_unstable();
 
-        // Going backwards keeps the remaining positions valid.
+        // A cut may reach back beyond an earlier end.
+        let mut cuts = Vec::new();
         let mut checked = usize::MAX;
         for end in ends.into_iter().rev() {
             if end > checked {
@@ -98,12 +99,20 @@ impl Redactor {
             let Some(length) = starts.max() else { continue };
 
             checked = end - length;
-            match mark {
-                Mark::Word => redacted.replace_range(checked..end, MARK),
-                Mark::Stars => redacted.replace_range(checked..end, &"*".repeat(length)),
-            }
+            cuts.push(checked..end);
         }
-        redacted
+
+        let mut hidden = String::with_capacity(redacted.len());
+        let mut copied = 0;
+        for cut in cuts.into_iter().rev() {
+            hidden.push_str(&redacted[copied..cut.start]);
+            match mark {
+                Mark::Word => hidden.push_str(MARK),
+                Mark::Stars => hidden.push_str(&"*".repeat(cut.len())),
+            }
+            copied = cut.end;
+        }
+        hidden + &redacted[copied..]
     }
 
     /// Returns an event without secrets, if it had any. JSON stays JSON, and only its strings

@@ -18,6 +18,8 @@ use super::worker_core::{Clock, Core, Hosted};
 
 /// The most handlers that admission allows need a fraction of this.
 const SETTINGS_BYTES_MAX: usize = 256 << 10;
+/// The libraries send 24 KiB of a cause, which escapes can make six times as long.
+const CAUSE_BYTES_MAX: usize = 256 << 10;
 
 /// The messages of one batch, which the node parses without a pause. That is enough to ask for every
 /// entry of a journal at once. Values travel beside them.
@@ -87,6 +89,10 @@ pub(super) fn link(linker: &mut Linker<AgentState>) -> wasmtime::Result<()> {
         Ok((store.data_mut().subscribe_to_core()?,))
     })?;
     core.func_wrap("redact", |store: Store<'_>, (cause,): (String,)| {
+        if cause.len() > CAUSE_BYTES_MAX {
+            bail!("the cause exceeds the limit of {CAUSE_BYTES_MAX} bytes");
+        }
+
         let redacted = store.data().redactor.cause(cause.as_bytes(), usize::MAX);
         Ok((redacted.map(|cause| String::from_utf8_lossy(&cause).into_owned()),))
     })
