@@ -254,6 +254,15 @@ async fn workflows(walk: &mut Walk) {
     let signal = format!(r#"PUT /v1/tasks/{task}/signals/other {{"value": "x"}}"#);
     walk.write("PUT /v1/tasks/{id}/signals/{name}", &signal, ["x", "y"]).await;
 
+    let (task, token) = walk.lease_task(&worker).await;
+    let step = r#""entries": [{"name": "pay", "value": "1"}]"#;
+    walk.plain(&format!(r#"POST /v1/tasks/{task}/journal {{"token": {token}, {step}}}"#)).await;
+    let cancel = format!("POST /v1/tasks/{task}/cancel?grace_ms=0");
+    walk.plain(&cancel).await;
+    let supply = format!(r#"PUT /v1/tasks/{task}/steps/pay {{"value": "true"}}"#);
+    walk.write("PUT /v1/tasks/{id}/steps/{name}", &supply, ["true", "null"]).await;
+    walk.plain(&cancel).await;
+
     let graph =
         r#"POST /v1/tasks:graph {"tasks": [{"name": "a", "task": {"capabilities": ["x"]}}]}"#;
     walk.write("POST /v1/tasks:graph", graph, ["x", "y"]).await;

@@ -89,6 +89,8 @@ pub(crate) static ROUTES: &[Route] = &[
         .effect(Effect::Liveness),
     route!(Post "/v1/tasks/{id}/retry", OPERATOR, Task, select::retry(),
         "queue a dead-lettered, cancelled or retrying task again").params(&[FROM_STEP]),
+    route!(Put "/v1/tasks/{id}/steps/{name}", OPERATOR, Task, select::supply_result(body),
+        "retry a task with this result for a step that it has tried: {value}"),
     route!(Delete "/v1/tasks/{id}", OPERATOR, Task, remove::one(),
         "remove a finished task and all its descendants").params(&[TREE]),
     route!(Delete "/v1/tasks/{id}/tree", OPERATOR, Task, remove::tree(),

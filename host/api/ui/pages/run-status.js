@@ -77,12 +77,13 @@ export function runNotices(task, waits) {
 }
 
 export function runFacts({ run = {} }) {
-  const { version, pauses, paused, until_retry, cancel } = run;
+  const { version, pauses, paused, until_retry, in_doubt, cancel } = run;
   return [
     ["Version", version && mono(version)],
     ["On failure", pauses && "Pause"],
     ["Paused", paused && date(paused)],
     ["Resumed by", until_retry && "Only a retry"],
+    ["In doubt", in_doubt && mono(in_doubt.join(", "))],
     [
       cancel?.stop ? "Stop" : "Cancel",
       cancel && (cancel.outcome ?? "underway").replaceAll("-", " "),

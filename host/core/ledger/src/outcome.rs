@@ -120,6 +120,9 @@ pub enum AssignError {
     /// A quota holds the task back.
     #[error("a quota holds the task back")]
     Quota,
+    /// The run has a step that may run only once, and the handler does not check its replays.
+    #[error("the handler could repeat a step that may run only once")]
+    Unchecked,
 }
 
 /// The result of applying an entry.

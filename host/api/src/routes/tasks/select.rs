@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
-use quorate_types::http::{TaskCounts, TimeSkipped};
+use quorate_types::http::{SupplyResult, TaskCounts, TimeSkipped};
 use quorate_types::idempotency::Idempotency;
 use quorate_types::problem::Problem;
 use quorate_types::recovery::{TaskSelector, TasksChanged};
 use quorate_types::run::TENTATIVE_CANCEL_MS;
 use quorate_types::service::{Consistency, TypedRequest, op};
 use quorate_types::view::Submitted;
-use quorate_types::{Request, TaskId};
+use quorate_types::{Payload, Request, TaskId};
+use serde::de::IgnoredAny;
 
+use crate::routes::blobs::check_payload;
 use crate::routes::tasks::{self, task_wait};
 use crate::server::answer::{Json, NoContent};
 use crate::server::{ApiError, ApiResult, Input, idempotency};
@@ -68,6 +70,22 @@ pub(crate) async fn retry(input: &Input) -> ApiResult<NoContent> {
         Some(step) => by_id(input, |_selector| op::retry_from(id, step.clone())).await,
         None => by_id(input, op::retry_tasks).await,
     }
+}
+
+pub(crate) async fn supply_result(input: &Input, body: SupplyResult) -> ApiResult<NoContent> {
+    let id = input.id()?;
+    let Payload::Inline(result) = &body.value else {
+        return Err(ApiError::invalid("the step's result is a blob", "send it inline"));
+    };
+    check_payload(input, "the step's result", &body.value).await?;
+    // Every replay would fail to decode any other value.
+    if let Err(error) = serde_json::from_slice::<IgnoredAny>(result) {
+        let detail = format!("the step's result is not JSON: {error}");
+        return Err(ApiError::invalid(detail, "put a string in double quotes"));
+    }
+
+    let step = &input.subresource;
+    by_id(input, |_selector| op::supply_result(id, step.clone(), result.clone())).await
 }
 
 pub(crate) async fn skip_time(input: &Input) -> ApiResult<Json<TimeSkipped>> {

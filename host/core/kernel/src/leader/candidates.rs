@@ -296,6 +296,7 @@ impl<'a> Candidates<'a> {
         let learns_of_lease =
             !agent.spec.hosted || !self.cluster.disk_of(cx, agent.spec.node).is_blocked();
         !kind.wanted.excluded_nodes.contains(&agent.spec.node)
+            && agent.profile.can_replay(kind.wanted)
             && self.cluster.is_reachable(cx, agent.spec.node)
             && !cx.view.system().is_draining(agent)
             && learns_of_lease

@@ -409,7 +409,9 @@ impl<'a> Round<'a> {
         let free = table.iter().fold(0, |sum: u32, (_candidate, free)| sum.saturating_add(*free));
         let free = usize::try_from(free).unwrap_or(usize::MAX);
         let tasks = if is_reusable { free.min(1 + later) } else { 1 };
-        let key = if wanted.excluded_nodes.is_empty() && wanted.tie.is_none() {
+        let is_plain =
+            wanted.excluded_nodes.is_empty() && wanted.tie.is_none() && !wanted.checks_replay;
+        let key = if is_plain {
             Arc::clone(wanted)
         } else {
             Arc::new(Requirements::new(&wanted.namespace, wanted.capabilities.names()))

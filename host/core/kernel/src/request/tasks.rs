@@ -1,5 +1,6 @@
 //! The plans of requests about tasks.
 
+use bytes::Bytes;
 use quorate_ledger::{Ledger, ShardCommand, TaskBatch, TaskRead};
 use quorate_types::queue::TaskSearch;
 use quorate_types::recovery::TaskSelector;
@@ -106,6 +107,12 @@ pub(super) fn retry(cx: &Ctx<'_>, selector: TaskSelector, entry: Option<String>)
     let group = selected(cx, &selector)?;
     let records = TaskRead::Retry(Box::new(selector.clone()));
     Ok(propose_from_records(group, records, move |shard| shard.retry_command(selector, entry)))
+}
+
+pub(super) fn supply_result(cx: &Ctx<'_>, task: TaskId, step: String, result: Bytes) -> Planned {
+    let records = TaskRead::Retry(Box::new(TaskSelector::Id(task)));
+    let build = move |shard: &Ledger| Ok((shard.result_command(task, step, result), 0));
+    Ok(propose_from_records(shard_of(cx, task)?, records, build))
 }
 
 /// Proposes the command that `build` returns, with the number of tasks whose pack is lost.

@@ -2,6 +2,7 @@
 
 use quorate_ledger::{Ledger, SessionRead, ShardCommand, TaskRead};
 use quorate_types::error::check_size;
+use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::queue::TaskSearch;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::service::{Consistency, LINKS_MAX, LinkQuery, WorkflowRequest};
@@ -9,7 +10,7 @@ use quorate_types::workflow::{ENTRY_NAME_BYTES_MAX, GraphTask, WRITE_BYTES_MAX};
 use quorate_types::{GroupId, Reply, RequestError, TaskId, cbor};
 
 use super::plan::{Plan, Planned};
-use super::tasks::{check_disk, list, missing, retry, selected, shard_of};
+use super::tasks::{check_disk, list, missing, retry, selected, shard_of, supply_result};
 use crate::context::Ctx;
 use crate::frame::reject;
 use crate::message::Target;
@@ -48,6 +49,11 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
         WorkflowRequest::RetryFrom(task, entry) => {
             check_size("the step's name", entry.len(), ENTRY_NAME_BYTES_MAX)?;
             retry(cx, TaskSelector::Id(task), Some(entry))?
+        }
+        WorkflowRequest::SupplyResult(task, step, result) => {
+            check_size("the step's name", step.len(), ENTRY_NAME_BYTES_MAX)?;
+            check_size("the step's result", result.len(), INLINE_BYTES_MAX)?;
+            supply_result(cx, task, step, result)?
         }
         WorkflowRequest::Links(query, consistency) => links(cx, query, consistency)?,
         WorkflowRequest::RemoveSubtrees(tasks) => {

@@ -180,6 +180,8 @@ pub enum Retry {
         /// The start of the next page.
         next: Option<TaskId>,
     },
+    /// Like `From` for a step, which gets this result instead of running again.
+    WithResult(TaskId, String, Bytes),
 }
 
 /// The status that a shard records for an agent's incarnation.

@@ -42,7 +42,9 @@ impl Ledger {
         let mut tags = Tag::all_of(Some(&wanted.namespace), &wanted.capabilities);
         tags.push(Tag::Active);
         self.find_agents(&tags).filter(|agent| {
-            !wanted.excluded_nodes.contains(&agent.spec.node) && !self.is_draining(agent)
+            !wanted.excluded_nodes.contains(&agent.spec.node)
+                && agent.profile.can_replay(wanted)
+                && !self.is_draining(agent)
         })
     }
 

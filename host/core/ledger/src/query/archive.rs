@@ -1,5 +1,6 @@
 //! The size of the archive, its packs, and the commands that need their records.
 
+use bytes::Bytes;
 use quorate_types::doctor::Evictions;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::{Digest, RequestError, TaskId, TaskState};
@@ -110,6 +111,13 @@ impl Ledger {
             }
         };
         Ok((ShardCommand::RetryArchived(returning.finish(), retry), lost))
+    }
+
+    /// Like [`Self::retry_command`] from a step, which gets this result instead of running again.
+    pub fn result_command(&self, id: TaskId, step: String, result: Bytes) -> ShardCommand {
+        let mut returning = Returning::new(self.shard.listing(), self.shard.journals());
+        returning.add(id);
+        ShardCommand::RetryArchived(returning.finish(), Retry::WithResult(id, step, result))
     }
 
     /// Whether a retry was refused because its task moved to disk after the command was built.

@@ -21,6 +21,9 @@ pub(crate) fn run_view(shard: &Shard, task: &Task) -> Option<Box<RunView>> {
         let stream = shard.streams().get(&stream_of(task));
         view.stored_outside_steps = Some(stream.map_or(0, |it| it.stored_outside_steps(task.id)));
     }
+    if task.run().has_once && (task.is_paused() || task.finished().is_some()) {
+        view.in_doubt = shard.journals().steps_in_doubt(task.id).map(str::to_owned).collect();
+    }
     let since = shard.journals().wait(task.id).and_then(|wait| wait.since);
     view.suspended = since.map(|since| shard.clock().display(since));
     (view != RunView::default()).then(|| Box::new(view))
@@ -133,7 +136,10 @@ impl Ledger {
         tags.extend([Tag::Active, Tag::Version(&tie.version)]);
 
         let is_available = |agent: &Agent| {
-            agent.serves(&tie.queue) && !self.is_draining(agent) && takes_work(agent)
+            agent.serves(&tie.queue)
+                && agent.profile.can_replay(wanted)
+                && !self.is_draining(agent)
+                && takes_work(agent)
         };
         let is_held = self.find_agents(&tags).any(is_available)
             || self.stores_version(&wanted.namespace, &tie.version);

@@ -241,7 +241,9 @@ impl Ledger {
         agent: &'a Agent,
         now: Time,
     ) -> impl Iterator<Item = ReadyTask> + use<'a> {
-        let kinds = self.ready_queues_for(agent, now).filter(|wanted| agent.spec.satisfies(wanted));
+        let kinds = self
+            .ready_queues_for(agent, now)
+            .filter(|wanted| agent.spec.satisfies(wanted) && agent.profile.can_replay(wanted));
         kinds.flat_map(move |wanted| {
             let named = agent.options.queues.iter().map(|name| Some(name.as_str()));
             let queues = named.chain(agent.options.queues.is_empty().then_some(None));

@@ -16,6 +16,7 @@ mod kept;
 pub(crate) mod large_values;
 mod last_wait;
 mod notes;
+mod once;
 mod read;
 mod records;
 mod retry;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use quorate_types::recovery::{TaskSelector, TasksChanged};
 use quorate_types::{RequestError, TaskId, TaskSpec, TaskState};
 
@@ -119,6 +120,7 @@ pub(super) fn retry(cx: &mut Ctx<'_>, journals: &mut Journals, retry: Retry) -> 
     match retry {
         Retry::Task(id) => retry_tasks(cx, journals, &TaskSelector::Id(id)),
         Retry::From(id, entry) => retry_from(cx, journals, id, &entry),
+        Retry::WithResult(id, step, result) => retry_with_result(cx, journals, id, &step, result),
         Retry::Listed { mut tasks, state, next } => {
             tasks.retain(|id| cx.listing().state_of(*id) == Ok(state));
             retry_page(cx, journals, false, (tasks, next)).map(Outcome::TasksChanged)
@@ -181,7 +183,7 @@ fn retry_page(
 
     let mut changed = TasksChanged { next, ..TasksChanged::default() };
     for task in tasks {
-        if let Err(error) = check_retry(cx, journals, &task) {
+        if let Err(error) = check_retry(cx, journals, &task).and(journals.check_no_doubt(&task)) {
             if is_by_id {
                 return Err(error);
             }
@@ -210,16 +212,45 @@ pub(super) fn retry_from(
     id: TaskId,
     entry: &str,
 ) -> StepResult {
+    let (task, changed) = select_rewound(cx, journals, id)?;
+
+    journals.rewind(cx, &task, entry)?;
+    journals.forget_start(cx, id, entry);
+    journals.requeue(cx, task);
+    Ok(Outcome::TasksChanged(changed))
+}
+
+fn retry_with_result(
+    cx: &mut Ctx<'_>,
+    journals: &mut Journals,
+    id: TaskId,
+    step: &str,
+    result: Bytes,
+) -> StepResult {
+    let (mut task, changed) = select_rewound(cx, journals, id)?;
+
+    journals.supply_result(cx, &task, step, result)?;
+    task.update_run(|run| {
+        run.failing.take_if(|failing| failing.step == step);
+    });
+    journals.requeue(cx, task);
+    Ok(Outcome::TasksChanged(changed))
+}
+
+/// Checks a retry from a step. Returns the task, and the retry's answer.
+fn select_rewound(
+    cx: &Ctx<'_>,
+    journals: &Journals,
+    id: TaskId,
+) -> Result<(Task, TasksChanged), RequestError> {
     let (tasks, next) = select(cx.listing(), &TaskSelector::Id(id), Terms::NONE, &RETRY)?;
-    let task = cx.task(id).cloned().ok_or_else(retry_of_archived)?;
-    check_retry(cx, journals, &task)?;
+    let task = cx.task(id).ok_or_else(retry_of_archived)?;
+    check_retry(cx, journals, task)?;
     if task.finished().is_some() {
         cx.tasks().check_retry_capacity(journals.open_bytes())?;
     }
 
-    journals.rewind(cx, &task, entry)?;
-    journals.requeue(cx, Task::clone(&task));
-    Ok(Outcome::TasksChanged(TasksChanged { tasks, skipped: 0, next }))
+    Ok((Task::clone(task), TasksChanged { tasks, skipped: 0, next }))
 }
 
 /// Selects one page of a removal.

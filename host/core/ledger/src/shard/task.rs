@@ -258,11 +258,13 @@ impl Task {
         excluded_nodes.dedup();
 
         let tie = self.run().version_tie(&self.spec.queue).map(Box::new);
+        let checks_replay = self.run().has_once;
 
-        let wanted = (!excluded_nodes.is_empty() || tie.is_some()).then(|| {
+        let wanted = (!excluded_nodes.is_empty() || tie.is_some() || checks_replay).then(|| {
             Arc::new(Requirements {
                 excluded_nodes,
                 tie,
+                checks_replay,
                 ..Requirements::clone(self.spec.requirements())
             })
         });

@@ -255,6 +255,7 @@ fn shard_commands() -> Samples<ShardCommand> {
         "keep-dead-letters" => KeepDeadLetters,
         "retry-archived" => RetryArchived(unarchived(), crate::Retry::Task(task())),
         "retry-archived-from" => RetryArchived(unarchived(), crate::Retry::From(task(), "pay".into())),
+        "retry-with-result" => RetryArchived(unarchived(), crate::Retry::WithResult(task(), "pay".into(), "7".into())),
         "retry-listed" => RetryArchived(unarchived(), crate::Retry::Listed {
             tasks: vec![task()], state: quorate_types::TaskState::DeadLetter, next: Some(task()),
         }),

@@ -1,6 +1,7 @@
 //! Explains a task: its routing history, the failure policy's decisions, and why it waits.
 
 use quorate_types::recovery::TaskExplanation;
+use quorate_types::run::doubt_advice;
 use quorate_types::view::RoutingHistory;
 use quorate_types::workflow::note;
 use quorate_types::{Requirements, TaskId, TaskState, Time};
@@ -73,7 +74,7 @@ impl Views {
             return running_steps(shard, task, now(shard));
         }
         if task.is_paused() {
-            return Some(pause_reason(task));
+            return Some(pause_reason(shard, task));
         }
         let from = task.ready_from(shard.clock_offset())?;
         if shard.shard.queues().totals().is_paused(&task.spec) {
@@ -188,8 +189,11 @@ impl Views {
 }
 
 /// Says what ends a pause.
-fn pause_reason(task: &Task) -> String {
+fn pause_reason(shard: &Ledger, task: &Task) -> String {
     let id = task.id;
+    if let Some(step) = shard.shard.journals().steps_in_doubt(id).next() {
+        return format!("it is paused with the step `{step}` in doubt; {}", doubt_advice(id, step));
+    }
     if task.run().until_retry {
         return format!(
             "it is paused; check whether its last step has had its effect, and then run `quorate \

@@ -70,6 +70,10 @@ pub struct Requirements {
     /// a worker is up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tie: Option<Box<VersionTie>>,
+    /// Whether the handler must check its replays. Any other would repeat a step that may run only
+    /// once.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub checks_replay: bool,
 }
 
 /// A run's tie to the version that last extended its journal.
@@ -103,10 +107,14 @@ impl Requirements {
 
 impl std::fmt::Display for Requirements {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { namespace, capabilities, excluded_nodes, passthrough, tie: _ } = self;
+        let Self { namespace, capabilities, excluded_nodes, passthrough, tie: _, checks_replay } =
+            self;
         write!(f, "[{}] in namespace `{namespace}`", capabilities.names().join(", "))?;
         if *passthrough {
             f.write_str(", for HTTP")?;
+        }
+        if *checks_replay {
+            f.write_str(", with a library that knows `once`")?;
         }
         for (index, node) in excluded_nodes.iter().enumerate() {
             write!(f, "{}{node}", if index == 0 { ", at another node than " } else { ", " })?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::agent::VersionTie;
+use crate::agent::{Requirements, VersionTie};
 use crate::deployment::SourceVersion;
 use crate::error::{RequestError, check_size};
 use crate::id::Digest;
@@ -132,6 +132,12 @@ impl AgentProfile {
             never_pauses: failing.as_ref().is_some_and(is_among),
             checks_replay: failing.is_some(),
         }
+    }
+
+    /// Whether the handler at this agent is safe for a run with these requirements.
+    pub fn can_replay(&self, wanted: &Requirements) -> bool {
+        !wanted.checks_replay
+            || self.handler(wanted.capabilities.names(), wanted.tie.as_deref()).checks_replay
     }
 
     /// Whether the agent runs this version, as its only one or as one of its sources.

@@ -37,6 +37,23 @@ pub fn check_version(version: &str) -> Result<(), RequestError> {
     Ok(())
 }
 
+/// The command that forgets an entry of a run, and whatever began after it.
+pub fn retry_from_command(task: TaskId, entry: &str) -> String {
+    let is_plain = entry.chars().all(|it| it.is_ascii_alphanumeric() || "_-./:".contains(it));
+    let entry =
+        if is_plain { entry.to_owned() } else { format!("'{}'", entry.replace('\'', r"'\''")) };
+    format!("quorate task retry {task} --from {entry}")
+}
+
+/// Tells an operator how to decide a step that is in doubt.
+pub fn doubt_advice(task: TaskId, step: &str) -> String {
+    let command = retry_from_command(task, step);
+    format!(
+        "check whether it has had its effect; if so, use `{command} --result JSON`, and if not, \
+         `{command}`"
+    )
+}
+
 /// The rules that an agent has registered for its handler of a task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RunRules<'a> {
@@ -167,6 +184,10 @@ pub struct RunView {
     /// Whether only a retry resumes the paused run, and no new version or message does.
     #[serde(skip_serializing_if = "Not::not")]
     pub until_retry: bool,
+    /// The steps that may run only once, and that have started but have no result. Present while
+    /// the run is paused, and after its end.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub in_doubt: Vec<String>,
     /// The time at which the handler suspended the run, while the run waits.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub suspended: Option<Time>,

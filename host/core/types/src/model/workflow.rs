@@ -269,7 +269,9 @@ impl JournalWrite {
     /// Whether an entry has `types` or `extends`, or is a note that release 0.1.0 refuses.
     pub fn needs_safe_runs(&self) -> bool {
         self.entries.iter().any(|it| {
-            it.types.is_some() || it.extends.is_some() || it.name.starts_with(note::LAST_WAIT)
+            let is_new_note =
+                [note::LAST_WAIT, note::ONCE].iter().any(|new| it.name.starts_with(new));
+            it.types.is_some() || it.extends.is_some() || is_new_note
         })
     }
 }

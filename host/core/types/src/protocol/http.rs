@@ -47,7 +47,7 @@ pub use self::task_input::{TaskInput, agreed_namespace};
 pub use self::trace::{TraceParent, trace_of, traceparent};
 pub use self::workflow::{
     EntryInput, GraphInput, GraphTaskInput, JournalOutcome, JournalOutcomes, SendSignal,
-    TimeSkipped, WriteJournal, WriteJournals,
+    SupplyResult, TimeSkipped, WriteJournal, WriteJournals,
 };
 
 use crate::agent::LoadSample;

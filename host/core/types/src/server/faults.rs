@@ -153,6 +153,8 @@ pub struct Bugs {
     pub pausing_run_abandoned: bool,
     /// ledger: a cancel ends a run whose first step has been reported, without its compensation.
     pub compensation_skipped: bool,
+    /// ledger: a retry from an earlier step lets a step run again that may run only once.
+    pub start_forgotten: bool,
     /// ledger: the saves of a turn that does not complete are lost.
     pub saves_dropped: bool,
     /// gossip: a node skips the keys of an anti-entropy page, but records that it has seen them.

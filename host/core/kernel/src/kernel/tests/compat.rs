@@ -334,6 +334,7 @@ fn workflow_requests() -> Samples<WorkflowRequest> {
         "links" => Links(LinkQuery::Selected(task_filter_page()), Consistency::Stale),
         "remove-subtrees" => RemoveSubtrees(vec![task()]),
         "retry-from" => RetryFrom(task(), "upload".into()),
+        "supply-result" => SupplyResult(task(), "pay".into(), "7".into()),
         "skip-time" => SkipTime("team".into(), 86_400_000),
     )
 }

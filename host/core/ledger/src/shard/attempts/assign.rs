@@ -55,6 +55,9 @@ fn assign_one(
     if task.spec.liars_max > 0 && !attester.as_ref().is_some_and(is_new) {
         return Err(AssignError::Attester);
     }
+    if task.run().has_once && !assignment.checks_replay {
+        return Err(AssignError::Unchecked);
+    }
 
     let mut task = Task::clone(task);
     let token = cx.store.grant(&task, cx.at.now);

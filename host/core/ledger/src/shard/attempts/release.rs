@@ -105,7 +105,15 @@ pub(super) fn give_up(
     end: End,
 ) {
     let at = cx.at.now;
-    let stage = if end == End::Paused && journals.may_pause(&task) {
+    // A step in doubt needs an operator, whatever the run's limits and its handler's options say.
+    let has_doubt = task.run().has_once
+        && !journals.is_cancelling(task.id)
+        && journals.steps_in_doubt(task.id).next().is_some();
+    if has_doubt {
+        task.update_run(|run| run.until_retry = true);
+    }
+
+    let stage = if (end == End::Paused || has_doubt) && journals.may_pause(&task) {
         task.note_pause(at);
         Phase::Paused { at }
     } else if journals.is_cancelling(task.id) {

@@ -18,7 +18,7 @@ use crate::shard::context::Ctx;
 use crate::shard::task::Task;
 
 /// The notes of effects and decisions that a later attempt has to reach again.
-const BINDING_NOTES: [&str; 4] = [note::SAVE, SAVED, note::ABORTED, note::TIMER];
+const BINDING_NOTES: [&str; 5] = [note::SAVE, SAVED, note::ABORTED, note::TIMER, note::ONCE];
 
 impl Journals {
     /// Call this when an interrupted handler ends its run. Returns whether the run is to be

@@ -119,8 +119,10 @@ impl Journals {
             else {
                 let name = entry.content.name;
                 if entry.content.kind == EntryKind::Child {
-                    // The handler spawns it again.
-                    self.drop_entry(id, &name, &mut cx.store.journal_blobs());
+                    // The handler spawns it again, unless that could repeat a step that runs once.
+                    if cx.task(id).is_none_or(|parent| !parent.run().has_once_below) {
+                        self.drop_entry(id, &name, &mut cx.store.journal_blobs());
+                    }
                     continue;
                 }
                 let reason = format!("its dependency `{name}` failed, and cannot be retried");

@@ -28,12 +28,13 @@ fn began_after(entry: &Entry, from: &JournalEntry) -> bool {
 }
 
 /// Whether a retry from `from` removes this entry. A signal's value came from outside, so it stays,
-/// code that has been patched must not take its old path again, and saves are never undone.
+/// code that has been patched must not take its old path again, saves are never undone, and a step
+/// that may run only once must be named to run again.
 fn is_forgotten(entry: &Entry, from: &JournalEntry) -> bool {
     let JournalEntry { name, kind, .. } = &entry.content;
     let is_kept = matches!(kind, EntryKind::Dependency | EntryKind::Cancel)
         || is_received_signal(entry)
-        || [note::PATCH, note::SAVE, SAVED, note::EVENTS]
+        || [note::PATCH, note::SAVE, SAVED, note::EVENTS, note::ONCE]
             .iter()
             .any(|prefix| name.starts_with(prefix));
     !is_kept && (*name == from.name || began_after(entry, from))
@@ -59,6 +60,12 @@ impl Journals {
                 return Ok(());
             }
 
+            // An earlier retry has forgotten the step, apart from its start.
+            if self.entry(id, &format!("{}{name}", note::ONCE)).is_some() {
+                self.add_note(cx, id, note::REWOUND, name);
+                return Ok(());
+            }
+
             // Such a failure was never recorded, so any retry starts there.
             let is_failing = task.run().failing.as_ref().is_some_and(|it| it.step == name);
             let error = task.progress().error.as_deref();
@@ -77,6 +84,9 @@ impl Journals {
             self.drop_entry(id, &name, &mut cx.store.journal_blobs());
             self.drop_entry(id, &format!("{}{name}", note::TIMER), &mut cx.store.journal_blobs());
             self.forget_tries(cx, task, &name);
+            if cx.faults.injected().start_forgotten {
+                self.forget_start(cx, id, &name);
+            }
             if let Some(child) = child {
                 self.stop_keeping(cx, child);
                 let compensates = task.run().has_safe_defaults();

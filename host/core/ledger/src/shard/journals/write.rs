@@ -148,6 +148,9 @@ impl Journals {
 
             if !is_note {
                 self.note_extension(cx.at.now, &mut updated, &new.name);
+                self.on_once_ended(cx, &updated, &new.name);
+            } else if let Some(step) = new.name.strip_prefix(note::ONCE) {
+                self.on_once_started(cx, &mut updated, step);
             }
 
             let is_attached = matches!(new.content, EntryContent::Child { detached: false, .. });

@@ -87,6 +87,14 @@ fn check_child_key(parent: &Task, new: &NewEntry) -> Result<(), RequestError> {
     }
 }
 
+/// The run would never again go to a worker like this one.
+fn check_once(task: &Task, new: &NewEntry) -> Result<(), RequestError> {
+    if new.name.starts_with(note::ONCE) && !task.run().checks_replay {
+        return invalid(format!("the note `{}` needs a worker that registers `failing`", new.name));
+    }
+    Ok(())
+}
+
 pub(super) fn other_kind(entry: &Entry, wanted: EntryKind) -> RequestError {
     let (task, name, kind) = (entry.owner, &entry.content.name, entry.content.kind);
     RequestError::Conflict(format!(
@@ -125,6 +133,7 @@ impl Journals {
             let size = if is_note { check_note(new)? } else { check_entry(new)? };
             let kind = new.content.kind();
             check_child_key(task, new)?;
+            check_once(task, new)?;
             if !names.insert(new.name.as_str()) {
                 return invalid(format!("the name `{}` is used twice in one write", new.name));
             }

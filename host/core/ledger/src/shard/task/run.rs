@@ -38,6 +38,12 @@ pub(crate) struct RunState {
     /// Whether the latest attempt has paused the run until an operator retries it.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) until_retry: bool,
+    /// Whether the run has started a step that may run only once. Once set, this stays.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(crate) has_once: bool,
+    /// The same for its descendants.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(crate) has_once_below: bool,
     /// The version that the run stays with.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tie: Option<String>,
@@ -92,6 +98,8 @@ impl Canonical for RunState {
             pauses_once_begun,
             checks_replay,
             until_retry,
+            has_once,
+            has_once_below,
             tie,
             outage,
             tried,
@@ -114,6 +122,9 @@ impl Canonical for RunState {
         if *pauses_once_begun || *checks_replay || *until_retry {
             (*pauses_once_begun, *checks_replay, *until_retry).write(out);
         }
+        if *has_once || *has_once_below {
+            (*has_once, *has_once_below).write(out);
+        }
     }
 }
 
@@ -123,6 +134,8 @@ static NO_RUN: RunState = RunState {
     pauses_once_begun: false,
     checks_replay: false,
     until_retry: false,
+    has_once: false,
+    has_once_below: false,
     tie: None,
     outage: None,
     tried: Vec::new(),
@@ -176,11 +189,12 @@ impl Task {
         }
 
         let before = self.run();
-        let is_retied = run.tie != before.tie
+        let needs_other_agents = run.tie != before.tie
+            || run.has_once != before.has_once
             || run.seeks_fix() != before.seeks_fix()
             || run.tried != before.tried;
         self.recovery_mut().run = (run != NO_RUN).then(|| Box::new(run));
-        if is_retied {
+        if needs_other_agents {
             self.derive_wanted();
         }
     }

@@ -15,6 +15,7 @@ mod journal;
 mod key_parts;
 mod lists;
 mod notes;
+mod once;
 mod pauses;
 mod removal;
 mod rewind;

@@ -42,6 +42,9 @@ pub const DOUBT: &str = "$doubt/";
 /// `$last-wait/NAME`: this signal or sleep was the handler's last outcome before its interruption.
 /// The handler then asked for further work, and none of that is recorded.
 pub const LAST_WAIT: &str = "$last-wait/";
+/// `$once/STEP`: the step's function may start, and no later attempt may start it again. The value
+/// identifies the attempt that wrote it. Only a retry from STEP removes the note.
+pub const ONCE: &str = "$once/";
 /// `$events/N`: the hashes of the events outside steps, from the Nth on.
 pub const EVENTS: &str = "$events/";
 /// `$overlap/STEP`: a plugin's step ended while another was running, which its replay cannot repeat.
@@ -55,7 +58,7 @@ pub fn is_note(name: &str) -> bool {
 
 /// Whether this note shows that the handler has begun a step.
 pub fn shows_step(name: &str) -> bool {
-    [RUNNING, RETRY, FAILED, TRIED, ABORTED].iter().any(|prefix| name.starts_with(prefix))
+    [RUNNING, RETRY, FAILED, TRIED, ABORTED, ONCE].iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// The kind with which a worker may write this note, if it may.
@@ -74,7 +77,7 @@ pub fn retried_step(name: &str) -> Option<&str> {
 
 /// Whether this is one of the notes about the run as a whole. Each has the kind of a step.
 pub fn is_about_run(name: &str) -> bool {
-    let prefixes = [FAILED, SAVE, ABORTED, DOUBT, LAST_WAIT, EVENTS, OVERLAP];
+    let prefixes = [FAILED, SAVE, ABORTED, DOUBT, LAST_WAIT, ONCE, EVENTS, OVERLAP];
     prefixes.iter().any(|prefix| name.starts_with(prefix))
 }
 

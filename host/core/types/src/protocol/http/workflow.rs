@@ -115,6 +115,14 @@ pub struct SendSignal {
     pub value: Payload,
 }
 
+/// An operator's answer for a step: `PUT /v1/tasks/{id}/steps/{name}`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SupplyResult {
+    /// The step's result, which is JSON and must be inline.
+    pub value: Payload,
+}
+
 /// The response to `POST /v1/tasks:skip-time`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TimeSkipped {

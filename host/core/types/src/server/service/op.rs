@@ -189,6 +189,8 @@ table! {
     // Workflows.
     retry_from(task: TaskId, entry: String) -> TasksChanged =
         Request::Workflow(WorkflowRequest::RetryFrom(task, entry)), Reply::TasksChanged(it) => it;
+    supply_result(task: TaskId, step: String, result: Bytes) -> TasksChanged =
+        Request::Workflow(WorkflowRequest::SupplyResult(task, step, result)), Reply::TasksChanged(it) => it;
     retry_paused(selector: TaskSelector) -> TasksChanged =
         Request::Workflow(WorkflowRequest::RetryPaused(selector)), Reply::TasksChanged(it) => it;
     task_links(query: super::LinkQuery, consistency: Consistency) -> super::LinkPage =

@@ -254,7 +254,7 @@ impl Check<'_> {
             // The work of servers, and requests whose role was refused above.
             Request::Cancel(_) | Request::RetryTasks(_) | Request::RemoveTasks(_)
             | Request::Workflow(WorkflowRequest::Links(..) | WorkflowRequest::RemoveSubtrees(_) | WorkflowRequest::RetryPaused(_))
-            | Request::Workflow(WorkflowRequest::CancelAndCompensate(_))
+            | Request::Workflow(WorkflowRequest::CancelAndCompensate(_) | WorkflowRequest::SupplyResult(..))
             | Request::Workflow(WorkflowRequest::Cancel { .. } | WorkflowRequest::RetryFrom(..) | WorkflowRequest::SkipTime(..))
             | Request::Session(SessionRequest::Remove { .. } | SessionRequest::Deliver(..))
             | Request::Queue(QueueRequest::SetPaused(..) | QueueRequest::SetPausedIn(..))

@@ -141,6 +141,10 @@ impl Request {
                 op("retrying paused runs", OPERATOR, UNAUDITED, Command),
             Self::Workflow(WorkflowRequest::RetryFrom(..)) =>
                 op("retrying from a step", OPERATOR, UNAUDITED, Command),
+            Self::Workflow(WorkflowRequest::SupplyResult(..)) => OpSpec {
+                level: Some(FEATURE_LEVEL_SAFE_RUNS),
+                ..op("supplying the result of a step", OPERATOR, UNAUDITED, Command)
+            },
             Self::Workflow(WorkflowRequest::Links(..)) =>
                 op("finding a task's descendants", VIEWER, UNAUDITED, Read(Server)),
             Self::Workflow(WorkflowRequest::RemoveSubtrees(_)) =>

@@ -1,5 +1,6 @@
 //! The requests about workflows.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::id::TaskId;
@@ -60,6 +61,8 @@ pub enum WorkflowRequest {
     RetryPaused(TaskSelector),
     /// Cancels tasks, whose handlers get as long as they need to compensate.
     CancelAndCompensate(TaskSelector),
+    /// Like `RetryFrom` for a step, which gets this result instead of running again.
+    SupplyResult(TaskId, String, Bytes),
 }
 
 /// The most tasks in a [`LinkPage`] or a removal, which is the size of a filter's page.

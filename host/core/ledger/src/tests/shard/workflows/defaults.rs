@@ -48,7 +48,7 @@ impl Run {
         panic!("{id} neither pauses nor ends");
     }
 
-    fn deploy_default(&mut self, name: &str, version: &str) {
+    pub(super) fn deploy_default(&mut self, name: &str, version: &str) {
         let mut registration = Registration::from(worker(name));
         registration.profile.version = Some(version.into());
         registration.profile.failing = Some([].into());
@@ -62,7 +62,7 @@ impl Run {
         self.ledger.held_tie(task.wanted(), |_agent| true)
     }
 
-    fn retry_from(&mut self, id: TaskId, name: &str) {
+    pub(super) fn retry_from(&mut self, id: TaskId, name: &str) {
         let outcome = self.outcome(ShardCommand::RetryFrom(id, name.into()));
         assert!(matches!(outcome, Outcome::TasksChanged(_)), "{outcome:?}");
         self.restart();
