@@ -133,7 +133,7 @@ REPLACEMENTS = {
         )
     },
     "late-result": {"met().any(|operation| self.cancellation.is_late(operation))": "false"},
-    "unrecorded-step": {" && !self.scheduler.has_running_shared_steps()": ""},
+    "unrecorded-step": {" && !self.scheduler.has_lasting_steps()": ""},
     "abandoned-child": {"child.is_unawaited_child && !is_old()": "false"},
     "aborted-payment": {"self.operations[id].options.is_interruptible": "true"},
     "ignored-stop": {"self.operations[id].options.is_interruptible": "false"},

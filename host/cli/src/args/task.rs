@@ -158,6 +158,7 @@ Examples:
 Examples:
   quorate task retry t0000000000000001
   quorate task retry t0000000000000001 --from upload
+  quorate task retry t0000000000000001 --from pay --result '{\"receipt\": 7}'
   quorate task retry --state dead-letter --queue mail
   quorate task retry --paused
   quorate task retry --label customer=42 --capability mail")]
@@ -168,6 +169,9 @@ Examples:
         /// whatever began after it are forgotten.
         #[arg(long, value_name = "STEP", requires = "ids", conflicts_with = "all", conflicts_with_all = FILTERS)]
         from: Option<Name>,
+        /// Record this result for the step of --from, instead of running the step again.
+        #[arg(long, value_name = "JSON", requires = "from", conflicts_with = "all", conflicts_with_all = FILTERS, allow_negative_numbers = true)]
+        result: Option<String>,
         /// Select the paused runs, except those that have paused after a step's effect.
         #[arg(long, group = "selection", conflicts_with_all = ["ids", "state"])]
         paused: bool,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_types::http::{SendSignal, TaskCounts, TaskResponse, TimeSkipped};
+use quorate_types::http::{SendSignal, SupplyResult, TaskCounts, TaskResponse, TimeSkipped};
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::query::Consistency;
 use quorate_types::queue::{TaskQuery, TaskSearch};
@@ -282,6 +282,20 @@ impl Client {
     pub async fn retry_task_from(&self, id: TaskId, step: &str) -> Result<(), ClientError> {
         let request = HttpRequest::post(&["v1", "tasks", &id.to_string(), "retry"]);
         self.send_discarding(self.once(request.query("from", step))).await
+    }
+
+    /// Like [`Self::retry_task_from`], but the step gets `result` instead of running again. The result
+    /// is JSON of at most 64 KiB. This answers a step that is [in doubt](crate::StepOptions::once).
+    pub async fn supply_result(
+        &self,
+        id: TaskId,
+        step: &str,
+        result: Bytes,
+    ) -> Result<(), ClientError> {
+        let body = SupplyResult { value: Payload::Inline(result) };
+        let path = ["v1", "tasks", &id.to_string(), "steps", step];
+        let request = HttpRequest::new(Method::PUT, &path).json(&body)?;
+        self.send_discarding(self.once(request)).await
     }
 
     /// For tests: lets `duration` pass at once for the sleeps, signal timeouts and retries of a

@@ -103,6 +103,7 @@ functions! {
     const fn EntryKind::name(EntryKind) -> &'static str;
     const fn StepOptions::backoff(StepOptions, Duration) -> StepOptions;
     const fn StepOptions::interruptible(StepOptions) -> StepOptions;
+    const fn StepOptions::once(StepOptions) -> StepOptions;
     const fn StepOptions::retries(StepOptions, u32) -> StepOptions;
     const fn StepOptions::timeout(StepOptions, Duration) -> StepOptions;
 }
@@ -120,6 +121,7 @@ functions! {
     async fn Client::journal_page(&Client, TaskId, u64, Consistency)
         -> Result<JournalPage, ClientError>;
     async fn Client::retry_task_from(&Client, TaskId, &str) -> Result<(), ClientError>;
+    async fn Client::supply_result(&Client, TaskId, &str, Bytes) -> Result<(), ClientError>;
     async fn Client::signal(&Client, TaskId, &str, Bytes) -> Result<(), ClientError>;
     async fn Client::skip_time(&Client, &str, Duration) -> Result<(), ClientError>;
     async fn Client::submit_graph(&Client, Vec<GraphTask>) -> Result<GraphSubmitted, ClientError>;

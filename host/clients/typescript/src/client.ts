@@ -254,6 +254,11 @@ export class Client {
     await this.#command("POST", `/v1/tasks/${segment(id)}/retry`, { from: settings?.from });
   }
 
+  /** Like `retry` from `step`, which gets `result` as JSON instead of running again. */
+  supplyResult(id: string, step: string, result: unknown): Promise<void> {
+    return workflows.supplyResult(this.http, id, step, result);
+  }
+
   /** Retries the tasks that match all filters: without `state` or `paused`, only dead letters. */
   retryAll(filters: options.RetryFilters = {}): Promise<records.Retried> {
     return search.retryAll(this.http, filters);

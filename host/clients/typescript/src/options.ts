@@ -103,6 +103,11 @@ export interface StepOptions {
    * that, and `CancelledError.events` has what it had emitted.
    */
   interruptible?: boolean;
+  /**
+   * Calls the function at most once. Any end other than a result or its own `PermanentError` pauses
+   * the run, until an operator runs the step again or supplies its result.
+   */
+  once?: boolean;
 }
 
 /** The options of a handler. */

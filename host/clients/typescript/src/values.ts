@@ -104,6 +104,8 @@ export interface RunSummary {
   pauses?: boolean;
   /** Whether only `retry` resumes the paused run, because another attempt could repeat an effect. */
   until_retry?: boolean;
+  /** The steps with `once` that have started and have no result. */
+  in_doubt?: string[];
   /** The time at which the run paused. Its state is then `retrying`, and its `error` says why. */
   paused?: number;
   /** The time at which the run began to wait, while it does. */

@@ -2,13 +2,14 @@
 
 import { invalid, isPlainObject, noOtherOptions } from "./checks.js";
 import type { Client } from "./client.js";
+import { stringify } from "./json.js";
 import type { GraphTask } from "./options.js";
 import type { JournalEntry, TaskTree } from "./records.js";
 import type { Shape } from "./shape.js";
 import { checkSubmitOptions, taskFields } from "./submit.js";
 import { segment, type Transport } from "./transport.js";
 import { uniqueKey } from "./unique.js";
-import { encode } from "./values.js";
+import { encode, toInline } from "./values.js";
 import { emitWarning } from "./warnings.js";
 
 const JOURNAL_PAGE: Shape = {
@@ -52,6 +53,12 @@ export async function signal(client: Client, id: string, name: string, value: un
   const path = `/v1/tasks/${segment(id)}/signals/${segment(name)}`;
   const body = { value: await client.store(encode(value).data) };
   await client.http.command({ method: "PUT", path, once: true, warn: emitWarning }, body);
+}
+
+export async function supplyResult(http: Transport, id: string, step: string, result: unknown) {
+  const path = `/v1/tasks/${segment(id)}/steps/${segment(step)}`;
+  const body = { value: toInline(Buffer.from(stringify(result ?? null))) };
+  await http.command({ method: "PUT", path, once: true }, body);
 }
 
 export async function submitGraph(

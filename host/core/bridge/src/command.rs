@@ -210,6 +210,9 @@ pub enum Entry {
         /// Whether a graceful cancel aborts the try.
         #[serde(default)]
         is_interruptible: bool,
+        /// Whether the function may run only once.
+        #[serde(default)]
+        is_once: bool,
     },
     /// A task.
     Child {

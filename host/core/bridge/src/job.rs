@@ -368,10 +368,10 @@ impl Job {
         };
 
         Ok(match entry {
-            Entry::Step { retries, backoff_ms, is_interruptible } => {
+            Entry::Step { retries, backoff_ms, is_interruptible, is_once } => {
                 let default = StepOptions::default();
                 let backoff = backoff_ms.map_or(default.backoff, Duration::from_millis);
-                Ask::SharedStep(StepOptions { retries, backoff, is_interruptible })
+                Ask::SharedStep(StepOptions { retries, backoff, is_interruptible, is_once })
             }
             Entry::Child { task, input, is_detached } => {
                 Ask::Child { task: new_task(task, input)?, detached: is_detached }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_types::limits::{DEFER_MS_MAX, REASON_BYTES_MAX};
+use quorate_types::run::retry_from_command;
 use quorate_types::text::clipped;
 use quorate_types::{RequestError, TaskId};
 
@@ -211,6 +212,12 @@ impl Failure {
         Self { reason: clipped(reason, REASON_BYTES_MAX), retry: false, ..self }
     }
 
+    /// Makes this the cause of a pause that only an operator's answer ends. Its trace stays.
+    pub(crate) fn into_doubt(self, doubt: &str, advice: &str) -> Self {
+        let Self { reason, summary, .. } = self.in_context(doubt).with_advice(advice);
+        Self { reason, summary, ..Self::needs_repair("") }.after_effect()
+    }
+
     pub(crate) fn child_failed(name: String, id: TaskId, error: String) -> Self {
         let failed = Self::needs_repair(format!("the child `{name}` ({id}) failed: {error}"));
         Self { workflow: Some(Box::new(WorkflowFailure::Child { name, id, error })), ..failed }
@@ -305,10 +312,7 @@ impl Failure {
 
 /// The command that forgets an entry of a run, and whatever began after it.
 pub(crate) fn retry_command(task: TaskId, entry: &str) -> String {
-    let is_plain = entry.chars().all(|it| it.is_ascii_alphanumeric() || "_-./:".contains(it));
-    let entry =
-        if is_plain { entry.to_owned() } else { format!("'{}'", entry.replace('\'', r"'\''")) };
-    format!("`quorate task retry {task} --from {entry}`")
+    format!("`{}`", retry_from_command(task, entry))
 }
 
 fn one_line(text: &str) -> String {

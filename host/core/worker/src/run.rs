@@ -169,6 +169,7 @@ impl Run {
     }
 
     fn resume_steps(&mut self, cx: &mut Cx<'_>) {
+        self.scheduler.start_noted_steps();
         self.scheduler.give_up_overdue_steps();
         if let Some(at) = self.scheduler.resume_steps() {
             cx.is_due(at);

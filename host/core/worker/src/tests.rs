@@ -2,15 +2,18 @@
 
 mod cluster;
 mod handlers;
+mod once;
 mod world;
 
 use std::time::Duration;
 
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::rng::Rng;
+use quorate_types::workflow::EntryKind;
+use quorate_types::{Payload, TaskId};
 
 use self::cluster::Bug;
-use self::handlers::{Action, Program};
+use self::handlers::{Action, Program, dependency_result};
 use self::world::{Faults, World};
 use crate::{Fault, Function};
 
@@ -82,6 +85,29 @@ fn raised_failure_reaches_its_branch_at_once_and_keeps_its_cause_in_a_replay() {
     world.finish_tasks();
     assert_eq!(world.cluster.tasks[0].attempts, 2);
     assert_eq!(world.violations(), [""; 0]);
+}
+
+#[test]
+fn results_beyond_the_budget_are_read_again_instead_of_held() {
+    const RESULTS: usize = 600;
+    let mut world = World::new(1, 4, Faults::NONE);
+    let mut program = vec![Action::Dependency; RESULTS];
+    program.push(Action::Step { ms: 8_000, failures: 0, bytes: 1 });
+    world.submit(vec![program]);
+    for index in 0..RESULTS {
+        let task = &mut world.cluster.tasks[0];
+        let entry = task.append(world.now, format!("0/{index}"), EntryKind::Dependency);
+        entry.task = Some(TaskId(7));
+        entry.value = Some(Payload::Inline(dependency_result(index)));
+    }
+
+    world.run_for(4 * SECOND);
+    let held = world.held_bytes();
+    assert!((16 << 20..18 << 20).contains(&held), "{held} bytes of 37 MiB");
+
+    world.finish_tasks();
+    assert_eq!(world.violations(), [""; 0]);
+    assert!(world.requests["ReadJournal"] < RESULTS / 8, "{:?}", world.requests);
 }
 
 #[test]

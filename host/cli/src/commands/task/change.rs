@@ -14,13 +14,14 @@ use crate::output::notice;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change<'a> {
     Retry { from: Option<&'a str>, paused: bool },
+    SupplyResult { step: &'a str, result: &'a str },
     Remove { reports_unfinished: bool, keeps_children: bool },
 }
 
 impl Change<'_> {
     const fn done(self) -> &'static str {
         match self {
-            Self::Retry { .. } => "retried",
+            Self::Retry { .. } | Self::SupplyResult { .. } => "retried",
             Self::Remove { .. } => "removed",
         }
     }
@@ -64,6 +65,7 @@ impl Session<'_> {
         let counts = match change {
             Change::Retry { paused: true, .. } => self.client.retry_paused(&query).await?,
             Change::Retry { .. } => self.client.retry_matching(&query).await?,
+            Change::SupplyResult { .. } => unreachable!("--result conflicts with every filter"),
             Change::Remove { reports_unfinished, .. } => {
                 return self.remove_matching_tasks(&query, reports_unfinished).await;
             }
@@ -74,7 +76,7 @@ impl Session<'_> {
         if counts.skipped > 0 {
             let reason = if matches!(change, Change::Retry { paused: true, .. }) {
                 "are past their deadline, or have paused after a step's effect; `quorate task why \
-                 ID` tells which, and `quorate task retry ID` may repeat that step"
+                 ID` tells which, and how to go on"
             } else {
                 "cannot be retried after their deadline, or after a later turn of their session; \
                  submit them again if their steps may run a second time"
@@ -89,6 +91,9 @@ impl Session<'_> {
         match change {
             Change::Retry { from: None, .. } => self.client.retry_task(id).await?,
             Change::Retry { from: Some(step), .. } => self.client.retry_task_from(id, step).await?,
+            Change::SupplyResult { step, result } => {
+                self.client.supply_result(id, step, result.to_owned().into()).await?;
+            }
             Change::Remove { keeps_children: true, .. } => self.client.remove_task_only(id).await?,
             Change::Remove { .. } => return self.remove_task_tree(id).await,
         }

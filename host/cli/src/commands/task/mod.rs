@@ -72,8 +72,11 @@ impl Session<'_> {
                 let events = self.client.task_events(*id, range.after, !range.no_follow).await?;
                 self.showing_failures(*id, self.print_events(events)).await
             }
-            TaskCommand::Retry { selection, from, paused } => {
-                let change = Change::Retry { from: from.as_deref(), paused: *paused };
+            TaskCommand::Retry { selection, from, result, paused } => {
+                let change = match (from.as_deref(), result.as_deref()) {
+                    (Some(step), Some(result)) => Change::SupplyResult { step, result },
+                    (from, _result) => Change::Retry { from, paused: *paused },
+                };
                 self.change_tasks(change, selection).await
             }
             TaskCommand::Rm { selection, tree, keep_children } => {

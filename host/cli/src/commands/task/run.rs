@@ -1,6 +1,6 @@
 //! A task's version, pause, failing step and cancel, in the words of the commands that show them.
 
-use quorate_types::run::{FailingStep, RunView};
+use quorate_types::run::{FailingStep, RunView, doubt_advice};
 use quorate_types::view::TaskView;
 use quorate_types::{TaskId, TaskState, Time};
 
@@ -15,6 +15,10 @@ pub(super) fn describe(run: &RunView) -> Vec<(&'static str, String)> {
     if run.until_retry {
         let text = "only `quorate task retry`, because another attempt could repeat an effect";
         facts.push(("resumed by", text.to_owned()));
+    }
+    if !run.in_doubt.is_empty() {
+        let steps: Vec<_> = run.in_doubt.iter().map(|step| format!("`{step}`")).collect();
+        facts.push(("in doubt", steps.join(", ")));
     }
     facts.extend(run.failing.as_ref().map(|failing| ("failing step", step_text(failing))));
 
@@ -31,7 +35,7 @@ fn step_text(FailingStep { step, tries, error, .. }: &FailingStep) -> String {
 }
 
 /// The commands that end a pause, each after its purpose.
-pub(super) fn ways_forward(id: TaskId, run: &RunView) -> [String; 3] {
+pub(super) fn ways_forward(id: TaskId, run: &RunView) -> Vec<String> {
     let resume = if run.until_retry {
         "check whether the last step has had its effect; to go on, and repeat it if it has no result"
     } else {
@@ -45,7 +49,11 @@ pub(super) fn ways_forward(id: TaskId, run: &RunView) -> [String; 3] {
         format!("to give up, and let it compensate: quorate task cancel {id}")
     };
 
-    [
+    if !run.in_doubt.is_empty() {
+        let answer = |step: &String| format!("for `{step}`, {}", doubt_advice(id, step));
+        return run.in_doubt.iter().map(answer).chain([end]).collect();
+    }
+    vec![
         format!("{resume}: quorate task retry {id}"),
         format!(
             "to forget an entry and whatever began after it, such as one that new code skips: \
@@ -97,7 +105,7 @@ impl Failure {
             place: (paused.and_then(|run| run.paused), failing.map(|it| it.step.clone())),
             error: error.to_owned(),
             summary,
-            next: paused.map(|run| ways_forward(id, run).into()).unwrap_or_default(),
+            next: paused.map(|run| ways_forward(id, run)).unwrap_or_default(),
         })
     }
 }

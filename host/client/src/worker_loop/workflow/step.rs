@@ -65,6 +65,15 @@ impl StepOptions {
         self.core.is_interruptible = true;
         self
     }
+
+    /// Calls the function at most once, for an effect that cannot be deduplicated. Any end other than
+    /// a result or its own [`JobError::permanent`] pauses the run, until an operator runs the step
+    /// again or [supplies its result](crate::Client::supply_result). It cannot be combined with
+    /// [`Self::retries`] or [`Self::interruptible`].
+    pub const fn once(mut self) -> Self {
+        self.core.is_once = true;
+        self
+    }
 }
 
 pub(super) struct Step<'a> {
@@ -154,11 +163,7 @@ async fn supervise<T>(
     run.locks.adopt(&locks);
 
     let Some(lock) = locks.lost() else { return outcome };
-    let in_doubt = Failure::needs_repair(format!(
-        "it lost the lock `{lock}`, so its effect is in doubt; check it, and to run the step \
-         again, use `quorate task retry {}`",
-        run.task()
-    ));
+    let in_doubt = Failure::needs_repair(format!("it lost the lock `{lock}`, and is in doubt"));
     Err(JobError(in_doubt.after_effect()))
 }
 
@@ -169,7 +174,7 @@ where
 {
     let mut result = None;
     let encoded = outcome.map_err(|error| error.0).and_then(|value| {
-        let (data, copy) = round_trip(&value).map_err(|defect| unstorable(run, &defect))?;
+        let (data, copy) = round_trip(&value).map_err(|defect| unstorable(&defect))?;
         result = Some(copy);
         Ok(StepResult { data, types: None })
     });
@@ -180,13 +185,8 @@ where
 }
 
 /// The side effect has happened, so this must neither look like a failed step nor be retried.
-fn unstorable(run: &Run, defect: &str) -> Failure {
-    let reason = format!(
-        "its result cannot be stored as JSON: {defect}; the step has run, and \
-         `quorate task retry {}` runs it again",
-        run.task()
-    );
-    Failure::needs_repair(reason).after_effect()
+fn unstorable(defect: &str) -> Failure {
+    Failure::needs_repair(format!("its result cannot be stored as JSON: {defect}")).after_effect()
 }
 
 async fn within<T, F>(limit: Option<Duration>, function: impl FnOnce() -> F) -> Result<T, JobError>

@@ -156,6 +156,7 @@ class Job(Payload):
         timeout: Duration | None = None,
         returns: object = None,
         interruptible: bool = False,
+        once: bool = False,
     ) -> Any:
         """Calls `function(*args)` and records its result, unless the journal already has it.
 
@@ -168,10 +169,13 @@ class Job(Payload):
         A stop or a cancel aborts an `interruptible` step at once, and lets any other step
         finish. The events that it has emitted stay, and are in the `events` of `Cancelled`. A plain
         function runs on a thread of its own, which is then left behind.
+
+        With `once`, the function is called at most once. Any end other than a result or its own
+        `PermanentError` pauses the run, until an operator runs the step again or supplies its result.
         """
         run = self._workflow("step")
-        retries = run.step_retries if retries is _RETRIES else retries
-        options = retries, backoff, timeout, returns, interruptible
+        retries = run.step_retries if retries is _RETRIES and not once else retries
+        options = retries, backoff, timeout, returns, interruptible, once
         return run.call(partial(arguments.step, name, function, args, *options))
 
     @property
@@ -288,9 +292,10 @@ class Starter:
         timeout: Duration | None = None,
         returns: object = None,
         interruptible: bool = False,
+        once: bool = False,
     ) -> Handle:
-        retries = self._run.step_retries if retries is _RETRIES else retries
-        options = retries, backoff, timeout, returns, interruptible
+        retries = self._run.step_retries if retries is _RETRIES and not once else retries
+        options = retries, backoff, timeout, returns, interruptible, once
         return self._handle(arguments.step(name, function, args, *options))
 
     def signal(self, name: str, timeout: Duration | None = None) -> Handle:

@@ -183,7 +183,8 @@ class RunInfo:
 
     `pauses` tells whether its handler pauses on failure. `paused` is the time since which it is
     paused, if it is; the task's `state` is then `retrying`, and its `error` says why. With
-    `until_retry`, resuming could repeat an effect, so only `retry` does that.
+    `until_retry`, resuming could repeat an effect, so only `retry` does that. `in_doubt` has the
+    steps with `once` that have started and have no result.
 
     `stored_outside_steps` counts the stored events that no step emitted. `suspended` is the time at
     which the run began to wait, while it does.
@@ -197,6 +198,7 @@ class RunInfo:
     stored_outside_steps: int
     suspended: datetime | None = None
     until_retry: bool = False
+    in_doubt: tuple[str, ...] = ()
 
     @classmethod
     def _of(cls, task: dict[str, Any]) -> Self | None:
@@ -219,6 +221,7 @@ class RunInfo:
             stored_outside_steps=run.get("stored_outside_steps", 0),
             suspended=from_microseconds(run["suspended"]) if run.get("suspended") else None,
             until_retry=run.get("until_retry", False),
+            in_doubt=tuple(run.get("in_doubt", ())),
         )
 
 

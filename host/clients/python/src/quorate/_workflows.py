@@ -11,7 +11,7 @@ from ._connection import Connection
 from ._durations import from_microseconds, invalid
 from ._task_fields import SubmitOptions, names, task_fields
 from ._transport import segment
-from ._values import Payload, Waiting, WorkflowSummary, encode, shaped
+from ._values import Payload, Waiting, WorkflowSummary, encode, shaped, to_inline, to_json
 
 
 @dataclass(frozen=True)
@@ -89,6 +89,12 @@ class Workflows(Connection):
         path = f"/v1/tasks/{segment(id)}/signals/{segment(name)}"
         body = {"value": await self._store(encode(value)[0])}
         await self._http.command("PUT", path, body, warn=True)
+
+    async def supply_result(self, id: str, step: str, result: object) -> None:
+        """Like `retry` from `step`, which gets `result` as JSON instead of running again."""
+        path = f"/v1/tasks/{segment(id)}/steps/{segment(step)}"
+        body = {"value": to_inline(to_json(result).encode())}
+        await self._http.command("PUT", path, body, once=True)
 
     async def journal(self, id: str) -> list[JournalEntry]:
         """Reads a task's journal with all values, in the order of the entries' latest changes."""

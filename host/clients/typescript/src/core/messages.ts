@@ -32,7 +32,7 @@ export interface Raised {
 }
 
 export type Entry =
-  | { step: { retries: number; backoff_ms?: number; is_interruptible: boolean } }
+  | { step: { retries: number; backoff_ms?: number; is_interruptible: boolean; is_once: boolean } }
   | { child: { task: object; input: Span; is_detached: boolean } }
   | { send: { task: object; input: Span } }
   | { signal: { timeout_ms?: number } }

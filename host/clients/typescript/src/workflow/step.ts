@@ -23,10 +23,11 @@ export function stepRequest(
   options: StepOptions & { schema?: Schema },
   retriesDefault: number,
 ): Request {
-  const { retries = retriesDefault, backoffMs, timeoutMs, schema, ...rest } = options;
-  const { interruptible = false, ...others } = rest;
+  const { interruptible = false, once = false, backoffMs, timeoutMs, schema, ...rest } = options;
+  const { retries = once ? 0 : retriesDefault, ...others } = rest;
   noOtherOptions("step", others);
   if (typeof interruptible !== "boolean") throw invalid("interruptible", "a boolean", interruptible);
+  if (typeof once !== "boolean") throw invalid("once", "a boolean", once);
   if (typeof body !== "function") throw invalid("body", "a function", body);
   if (!Number.isInteger(retries) || retries < 0) {
     throw invalid("retries", "a whole number", retries);
@@ -37,6 +38,7 @@ export function stepRequest(
     retries: Math.min(retries, RETRIES_MAX),
     backoff_ms: duration("backoffMs", backoffMs),
     is_interruptible: interruptible,
+    is_once: once,
   };
   const plan = {
     body: body as StepPlan["body"],

@@ -174,9 +174,7 @@ export class Tries {
   }
 
   /** The side effect may have happened, so the handler must not take this for a failed step. */
-  #inDoubt(reason: string): TryOutcome {
-    const command = `quorate task retry ${this.attempt.facts.id}`;
-    const summary = `${reason}. The step runs again only after \`${command}\``;
+  #inDoubt(summary: string): TryOutcome {
     return { failure: { kind: "after_effect", summary } };
   }
 }

@@ -104,6 +104,11 @@ impl Cancellation {
         self.request.is_some()
     }
 
+    /// Whether the interruption names this step among those in doubt.
+    pub(super) fn has_reported(&self, step: &str) -> bool {
+        self.in_doubt.contains(step)
+    }
+
     /// The `seq` of the cancel, or 0.
     pub(super) fn seq(&self) -> u64 {
         self.request.unwrap_or(0)

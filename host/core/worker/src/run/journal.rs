@@ -37,8 +37,8 @@ pub(super) enum Content {
         error: String,
         cause: Option<Bytes>,
         took: Duration,
-        /// The journal's `seq` when the step failed.
-        after: u64,
+        /// The journal's `seq` when the step failed, if the function got the failure before its record.
+        after: Option<u64>,
         kind: FailureKind,
     },
     Child {

@@ -91,6 +91,8 @@ pub(super) struct Operation {
     pub(super) is_fresh: bool,
     /// Whether this attempt, or an earlier one, may have called the step's function.
     pub(super) may_have_begun: bool,
+    /// Whether this attempt has noted the start of a step that may run only once.
+    pub(super) has_noted_start: bool,
     /// Whether any branch has got its outcome.
     pub(super) was_delivered: bool,
     /// Whether the step's future has the result, which therefore need not be fetched.
@@ -124,7 +126,8 @@ pub(super) struct Outcome {
 /// The part of a failed step's recorded cause that the clients share.
 #[derive(Deserialize)]
 struct Cause {
-    after: u64,
+    /// Absent if the failure was delivered from the journal, at the place of its entry.
+    after: Option<u64>,
     /// Whether the application had declared the failure permanent.
     ends_run: Option<bool>,
     in_doubt: Option<bool>,
@@ -173,6 +176,7 @@ impl Operation {
             has_backed_off: false,
             is_fresh: false,
             may_have_begun: false,
+            has_noted_start: false,
             was_delivered: false,
             has_result: false,
             outcome: Outcome::default(),
@@ -240,7 +244,9 @@ impl Outcome {
                 let cause = cause_of(&entry);
                 if let Some(Cause { after, in_doubt, .. }) = cause {
                     outcome.is_in_doubt = in_doubt == Some(true);
-                    outcome.position = Position { seq: after, failure: Some(entry.seq) };
+                    if let Some(seq) = after {
+                        outcome.position = Position { seq, failure: Some(entry.seq) };
+                    }
                 }
                 let is_final = cause.is_some_and(|cause| cause.is_final());
                 let mut error = Failure::needs_repair(error);

@@ -83,7 +83,7 @@ impl Run {
                 Some(self.begin_loading(outcome.as_ref().err()))
             }
             Stage::Loading => {
-                let is_over = self.is_synced(0) && !self.scheduler.has_running_shared_steps();
+                let is_over = self.is_synced(0) && !self.scheduler.has_lasting_steps();
                 is_over.then(|| self.wind_up(outcome.as_ref().err()))
             }
             Stage::Flushing => {

@@ -15,6 +15,7 @@ mod ending;
 mod failures;
 mod handover;
 mod interruption;
+mod once;
 mod refusals;
 mod retries;
 mod sequence;
@@ -26,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::session::SessionId;
 use quorate_types::workflow::{JournalEntry, note};
-use quorate_types::{Payload, TaskId, Time};
+use quorate_types::{Payload, TaskId, Time, Token};
 
 pub use self::asking::{Delivered, Delivery, Turn};
 use self::backpressure::Refused;
@@ -57,6 +58,9 @@ pub(super) struct Scheduler {
     /// The time of the input that is being handled.
     pub(super) now: Time,
     task: TaskId,
+    token: Token,
+    /// The start of the attempt.
+    began: Time,
     pub(super) mode: Mode,
     on_failure: OnFailure,
     raises_failures: bool,
@@ -137,6 +141,8 @@ impl Scheduler {
         Self {
             now,
             task: grant.lease.task,
+            token: grant.lease.token,
+            began: now,
             mode,
             on_failure,
             raises_failures,
@@ -232,6 +238,9 @@ impl Scheduler {
             }
             self.cancellation.on_loaded(&self.journal);
             self.saves.on_loaded(&self.journal);
+            if self.mode != Mode::Check {
+                self.stop_at_earlier_doubt();
+            }
         }
         if is_first {
             self.events.buffer.on_journal_loaded(self.journal.entries());
@@ -261,7 +270,8 @@ impl Scheduler {
         self.release_abandoned_steps(self.shared.follows_failure);
 
         let is_fetching = self.fetch.is_some() || !self.unread.is_empty();
-        let is_waiting = is_fetching || self.is_suspending || self.ending.is_some();
+        let is_waiting =
+            is_fetching || self.is_noting_start() || self.is_suspending || self.ending.is_some();
         if is_waiting || (self.needs_journal && !self.journal.is_loaded()) {
             return true;
         }
@@ -354,6 +364,9 @@ impl Scheduler {
     fn begin(&mut self) {
         if let Some(refusal) = self.refusal_of(&self.new) {
             return self.stop(Err(refusal));
+        }
+        if self.refuse_second_start() {
+            return;
         }
 
         self.keep_failures();

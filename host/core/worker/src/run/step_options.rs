@@ -1,6 +1,8 @@
-//! The retries of a step.
+//! The options of a step, and the pauses between its tries.
 
 use std::time::Duration;
+
+use crate::failure::Failure;
 
 /// The pause between a step's retries doubles up to this, as it does between a task's attempts.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
@@ -14,15 +16,32 @@ pub struct StepOptions {
     pub backoff: Duration,
     /// Whether a graceful cancel aborts the function, instead of letting it finish.
     pub is_interruptible: bool,
+    /// Whether the function may run only once, so that an end without an outcome pauses the run.
+    pub is_once: bool,
 }
 
 impl Default for StepOptions {
     fn default() -> Self {
-        Self { retries: 0, backoff: Duration::from_secs(1), is_interruptible: false }
+        Self {
+            retries: 0,
+            backoff: Duration::from_secs(1),
+            is_interruptible: false,
+            is_once: false,
+        }
     }
 }
 
 impl StepOptions {
+    pub(super) fn check(&self, step: &str) -> Result<(), Failure> {
+        if self.is_once && (self.retries > 0 || self.is_interruptible) {
+            return Err(Failure::needs_repair(format!(
+                "the step `{step}` may run only once, so it cannot have retries or be \
+                 interruptible"
+            )));
+        }
+        Ok(())
+    }
+
     /// The pause after a failed try, unless it is the last of its round. Each attempt has a round.
     pub(super) fn pause(&self, earlier_tries: u32) -> Option<Duration> {
         let number = earlier_tries % self.retries.saturating_add(1);

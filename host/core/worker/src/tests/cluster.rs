@@ -8,25 +8,29 @@ use quorate_types::view::{LeaseGrant, LeaseView};
 use quorate_types::worker_stream::{
     Credits, EntryBody, NodeStatus, WorkAnswer, WorkRequest, Write,
 };
-use quorate_types::workflow::{EntryKind, JournalEntry, JournalPage, JournalWritten, Wait};
+use quorate_types::workflow::{EntryKind, JournalEntry, JournalPage, JournalWritten, Wait, note};
 use quorate_types::{
     AgentId, Incarnation, PolicyEpoch, RequestError, TaskId, TaskSpec, Time, Token,
 };
 
 const AGENT: Registered = Registered { id: AgentId(1), incarnation: Incarnation(1) };
 const TERM: Duration = Duration::from_secs(10);
+const PAGE_ENTRIES: usize = 16;
 
 /// Faults of the cluster, which show that the checks can fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Bug {
     AcknowledgesEarly,
     ReversesJournal,
+    ForgetsStarts,
 }
 
 #[derive(Default)]
 pub(super) struct Task {
     pub(super) journal: Vec<JournalEntry>,
     pub(super) is_done: bool,
+    /// The reason of the pause that has ended the task.
+    pub(super) paused: Option<String>,
     pub(super) attempts: u32,
     /// The attempts whose lease has expired.
     pub(super) lost: u32,
@@ -39,6 +43,34 @@ pub(super) struct Task {
 impl Task {
     pub(super) fn steps(&self) -> usize {
         self.journal.iter().filter(|entry| !entry.name.starts_with('$')).count()
+    }
+
+    pub(super) fn has_entry(&self, name: &str) -> bool {
+        self.journal.iter().any(|entry| entry.name == name)
+    }
+
+    /// Adds a settled entry of this kind.
+    pub(super) fn append(&mut self, now: Time, name: String, kind: EntryKind) -> &mut JournalEntry {
+        self.seq += 1;
+        self.journal.push(JournalEntry {
+            name,
+            kind,
+            seq: self.seq,
+            created: now,
+            settled: Some(now),
+            value: None,
+            types: None,
+            error: None,
+            timed_out: false,
+            task: None,
+            due: None,
+        });
+        self.journal.last_mut().expect("just added")
+    }
+
+    /// Ends the lease, as if its term had run out.
+    pub(super) fn lose_lease(&mut self) {
+        self.lost += u32::from(self.lease.take().is_some());
     }
 
     fn is_met(&self, wait: &Wait) -> bool {
@@ -115,6 +147,9 @@ impl Cluster {
             (0..self.tasks.len()).filter(|at| is_ready(&self.tasks[*at])).take(free).collect();
 
         for at in &ready {
+            if self.bug == Some(Bug::ForgetsStarts) {
+                self.tasks[*at].journal.retain(|entry| !note::shows_step(&entry.name));
+            }
             self.last_token += 1;
             self.tasks[*at].attempts += 1;
             self.tasks[*at].lease = Some((Token(self.last_token), now + TERM, now));
@@ -192,11 +227,18 @@ impl Cluster {
         } else if let WorkRequest::Write(write) = request {
             return self.write(now, *write).map(WorkAnswer::Written);
         } else if let WorkRequest::ReadJournal { task, after, token: Some(token) } = request {
-            let entries = self.leased(now, task, token)?.since(after);
-            return Ok(WorkAnswer::Journal(JournalPage { entries, more: false }));
+            let mut entries = self.leased(now, task, token)?.since(after);
+            let more = entries.len() > PAGE_ENTRIES;
+            entries.truncate(PAGE_ENTRIES);
+            return Ok(WorkAnswer::Journal(JournalPage { entries, more }));
         } else if let WorkRequest::Finish(finish) = request {
             let task = self.leased(now, finish.report.task, finish.report.token)?;
             task.is_done = finish.report.error.is_none();
+            task.lease = None;
+        } else if let WorkRequest::Pause(task, pause) = request {
+            let task = self.leased(now, task, pause.token)?;
+            task.paused = Some(pause.reason);
+            task.is_done = true;
             task.lease = None;
         } else if let WorkRequest::Defer(task, deferral) = request {
             self.leased(now, task, deferral.token)?.lease = None;
@@ -212,23 +254,13 @@ impl Cluster {
         let before = task.journal.len();
 
         for new in write.entries {
-            if task.journal.iter().any(|entry| entry.name == new.name) {
+            if task.has_entry(&new.name) {
                 continue;
             }
-            task.seq += 1;
-            let mut entry = JournalEntry {
-                name: new.name,
-                kind: EntryKind::Step,
-                seq: task.seq,
-                created: now,
-                settled: Some(now),
-                value: None,
-                types: None,
-                error: None,
-                timed_out: false,
-                task: None,
-                due: None,
-            };
+            if let Some(step) = new.name.strip_prefix(note::ONCE) {
+                task.append(now, format!("{}{step}", note::TRIED), EntryKind::Step);
+            }
+            let entry = task.append(now, new.name, EntryKind::Step);
 
             if let EntryBody::Value { value, types, .. } = new.body {
                 entry.value = Some(value);
@@ -241,7 +273,6 @@ impl Cluster {
                 entry.settled = None;
                 entry.due = Some(now + Duration::from_millis(ms));
             }
-            task.journal.push(entry);
         }
 
         let entries = task.since(write.after);

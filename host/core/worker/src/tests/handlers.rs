@@ -1,6 +1,6 @@
 //! A language layer whose handlers are lists of branches, and the checks of what they get.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,6 +28,12 @@ pub(super) enum Action {
     },
     /// A function that fails with a cause, and whose failure the branch catches.
     Catch,
+    /// A function that takes this long, and may run only once.
+    Once {
+        ms: u64,
+    },
+    /// The result of a dependency, in a program with one branch.
+    Dependency,
 }
 
 /// Branches that run concurrently.
@@ -56,12 +62,18 @@ pub(super) struct Handlers {
     orders: BTreeMap<usize, Vec<String>>,
     /// For each step, the calls of its function, and those that have succeeded.
     calls: BTreeMap<(usize, String), (u32, u32)>,
+    /// The steps that may run only once, and have.
+    started: BTreeSet<(usize, String)>,
     pub(super) violations: Vec<String>,
 }
 
 impl Handlers {
     pub(super) fn count(&self) -> usize {
         self.running.len()
+    }
+
+    pub(super) fn jobs(&self) -> impl Iterator<Item = JobId> {
+        self.running.keys().copied()
     }
 
     pub(super) fn start(&mut self, job: JobId, task: usize) {
@@ -133,6 +145,10 @@ impl Handlers {
                 (Some(Turn::Start(_try)), Action::Step { ms, .. }) => {
                     branch.returns_at = Some(now + Duration::from_millis(ms));
                 }
+                (Some(Turn::Start(_try)), Action::Once { ms }) => {
+                    branch.returns_at = Some(now + Duration::from_millis(ms));
+                    self.check_start(cluster, attempt.task, &name);
+                }
                 (Some(Turn::Start(_try)), Action::Catch) => branch.returns_at = Some(now),
                 (Some(Turn::End(mut deliveries)), _) => {
                     *branch = Branch { next: branch.next + 1, ..Branch::default() };
@@ -143,6 +159,15 @@ impl Handlers {
         }
     }
 
+    fn check_start(&mut self, cluster: &Cluster, task: usize, name: &str) {
+        if !cluster.tasks[task].has_entry(&format!("$once/{name}")) {
+            self.violations.push(format!("task {task} began `{name}` before its start was stored"));
+        }
+        if !self.started.insert((task, name.to_owned())) {
+            self.violations.push(format!("task {task} began `{name}` twice"));
+        }
+    }
+
     fn call(
         &mut self,
         cluster: &Cluster,
@@ -150,6 +175,10 @@ impl Handlers {
         name: &str,
         action: Action,
     ) -> Result<StepResult, Failure> {
+        if matches!(action, Action::Once { .. }) {
+            return Ok(StepResult::default());
+        }
+
         let (calls, successes) = self.calls.entry((task, name.to_owned())).or_default();
         *calls += 1;
 
@@ -196,6 +225,12 @@ impl Handlers {
         {
             self.violations.push(format!("task {task} got `{name}` before it was stored"));
         }
+        if matches!(action, Action::Dependency) {
+            let index = attempt.got.len();
+            if value.as_ref().is_none_or(|it| it.data != dependency_result(index)) {
+                self.violations.push(format!("task {task} got another result for `{name}`"));
+            }
+        }
         if let Action::Step { bytes, .. } = action
             && value.is_none_or(|it| {
                 ![0, bytes].contains(&it.data.len()) || it.types.as_deref() != Some(TYPES)
@@ -218,15 +253,22 @@ impl Handlers {
     }
 }
 
+/// The largest inline value.
+pub(super) fn dependency_result(index: usize) -> Bytes {
+    format!("{index:8}").repeat(8 << 10).into()
+}
+
 /// The first pause of a step is spent in its slot, and the second in the journal.
 fn ask_of(action: Action) -> Ask {
     match action {
         Action::Step { .. } => Ask::Step(StepOptions {
             retries: 3,
             backoff: Duration::from_millis(700),
-            is_interruptible: false,
+            ..StepOptions::default()
         }),
         Action::Catch => Ask::Step(StepOptions { retries: 0, ..StepOptions::default() }),
+        Action::Once { .. } => Ask::Step(StepOptions { is_once: true, ..StepOptions::default() }),
+        Action::Dependency => Ask::Dependency,
         Action::Sleep { ms } => Ask::Sleep(Duration::from_millis(ms)),
     }
 }

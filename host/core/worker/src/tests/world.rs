@@ -176,6 +176,10 @@ impl World {
         }
     }
 
+    pub(super) fn held_bytes(&self) -> usize {
+        self.handlers.jobs().map(|job| self.worker.held_bytes(job)).sum()
+    }
+
     pub(super) fn violations(&self) -> Vec<String> {
         self.handlers.violations.clone()
     }

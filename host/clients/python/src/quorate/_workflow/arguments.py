@@ -27,6 +27,7 @@ def step(
     timeout: Duration | None,
     returns: object,
     is_interruptible: bool,
+    is_once: bool,
 ) -> Operation:
     with _Permanent("step", name):
         if not callable(function):
@@ -35,19 +36,23 @@ def step(
             raise invalid("retries", "an integer of at least 0", retries)
         if not isinstance(is_interruptible, bool):
             raise invalid("interruptible", "a bool", is_interruptible)
+        if not isinstance(is_once, bool):
+            raise invalid("once", "a bool", is_once)
         backoff_ms = _milliseconds("backoff", backoff) or 0
         timeout_ms = None if timeout is None else milliseconds("timeout", timeout)
         codec = ResultCodec(name, function, returns)
 
-    options = (
-        f'"retries":{min(retries, _RETRIES_MAX):d},"backoff_ms":{backoff_ms}' if retries else ""
-    )
+    options = []
+    if retries:
+        options.append(f'"retries":{min(retries, _RETRIES_MAX):d},"backoff_ms":{backoff_ms}')
     if is_interruptible:
-        options += f'{"," if options else ""}"is_interruptible":true'
+        options.append('"is_interruptible":true')
+    if is_once:
+        options.append('"is_once":true')
 
     limit = None if timeout_ms is None else timeout_ms / 1000
     plan = StepPlan(function, args, limit, codec, is_interruptible)
-    return Operation(name, "step", f'{{"step":{{{options}}}}}', plan=plan)
+    return Operation(name, "step", f'{{"step":{{{",".join(options)}}}}}', plan=plan)
 
 
 def child(

@@ -39,7 +39,7 @@ class Run:
         self._job: int = start["job"]
         self.step_retries = step_retries
         self.branches = Branches(layer, self._job, requests)
-        self.steps = steps.Steps(layer, self._job, start["id"], self.branches)
+        self.steps = steps.Steps(layer, self._job, self.branches)
 
         # The branch in which the handler started.
         self._root: object = None

@@ -71,10 +71,9 @@ class Try:
 class Steps:
     """The running tries of one attempt. The public methods need the layer's lock."""
 
-    def __init__(self, layer: Layer, job: int, task: str, branches: Branches) -> None:
+    def __init__(self, layer: Layer, job: int, branches: Branches) -> None:
         self._layer = layer
         self._job = job
-        self._task = task
         self._branches = branches
         # By the number of their step.
         self.running: dict[int | None, Try] = {}
@@ -172,7 +171,7 @@ class Steps:
             return this_try.plan.codec.encode(value)
         except Exception as error:  # noqa: BLE001 - encoding runs the program's own serializers
             # The side effect has happened, so the handler must not take this for a failed step.
-            return self._after_effect(f"its result cannot be stored: {error}")
+            return _after_effect(f"its result cannot be stored: {error}")
 
     def _failure_of(self, this_try: Try, error: BaseException) -> str:
         if not isinstance(error, Exception | Cancelled):
@@ -184,19 +183,12 @@ class Steps:
 
         error = causes.without_secrets(error, self._layer.platform.redact)
         if this_try.has_lost_lock or isinstance(error, LockLostError):
-            return self._after_effect(f"it lost its lock: {_failure.summarize(error)}")
+            return _after_effect(f"it lost its lock: {_failure.summarize(error)}")
 
         if not this_try.is_aborted:
             this_try.operation.raised = error
         raised: Json = _failure.of_step(error) | {"cause": causes.describe(error)}
         return to_command({"failure": raised})
-
-    def _after_effect(self, reason: str) -> str:
-        summary = (
-            f"{reason}; its effect may have happened, so it runs again only after"
-            f" `quorate task retry {self._task}`"
-        )
-        return to_command({"failure": {"kind": "after_effect", "summary": summary}})
 
     def _end(self, this_try: Try, outcome: str) -> None:
         step = this_try.operation.number
@@ -301,6 +293,10 @@ async def _within(value: Awaitable[object], this_try: Try) -> object:
         if limit.expired():
             raise _timed_out(this_try.plan) from None
         raise
+
+
+def _after_effect(summary: str) -> str:
+    return to_command({"failure": {"kind": "after_effect", "summary": summary}})
 
 
 def _timed_out(plan: StepPlan) -> TimedOutError:

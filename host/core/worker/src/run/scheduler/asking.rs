@@ -55,6 +55,7 @@ impl Scheduler {
     ) -> Result<OperationId, Failure> {
         let id = self.operations.len();
         let mut operation = Operation::new(name, request);
+        operation.options.check(&operation.name)?;
         operation.follows_failure = !self.failures.raised.is_empty();
         // An earlier attempt may have got as far, and died during the step.
         operation.may_have_begun = operation.is_step() && self.is_replay && !self.has_fresh_outcome;
@@ -281,6 +282,7 @@ impl Scheduler {
             }
         };
         if entry.is_none() {
+            self.operations[id].may_have_begun |= self.has_started(&name);
             self.on_missing(id);
         }
         self.history.on_asked(&name);

@@ -32,8 +32,7 @@ impl Scheduler {
         }
 
         // The end of the attempt would not stop a shared step, which the next one would repeat.
-        let deadline =
-            if self.has_running_shared_steps() { Time(u64::MAX) } else { self.now + DRAIN_MAX };
+        let deadline = if self.has_lasting_steps() { Time(u64::MAX) } else { self.now + DRAIN_MAX };
         self.ending.get_or_insert((ending, deadline));
         self.note_failures();
     }
@@ -153,9 +152,11 @@ impl Scheduler {
         }
 
         let command = retry_command(self.task, name);
-        error.with_advice(&format!(
-            "the handler went on after this failure, so it is recorded and the step is not \
-             repeated; to run it again, use {command}"
-        ))
+        let reason = if self.journal.entries().contains_key(&format!("{}{name}", note::ONCE)) {
+            "the step may run only once, so this failure is recorded"
+        } else {
+            "the handler went on after this failure, so it is recorded and the step is not repeated"
+        };
+        error.with_advice(&format!("{reason}; to run it again, use {command}"))
     }
 }

@@ -76,7 +76,8 @@ impl Scheduler {
         let after = self.journal.seq();
 
         let cause = error.cause().cloned();
-        let content = Content::Failure { error: error.summary.clone(), cause, took, after, kind };
+        let summary = error.summary.clone();
+        let content = Content::Failure { error: summary, cause, took, after: Some(after), kind };
         let record = Addition { began_after: Some(began_after), ..Addition::new(&name, content) };
 
         if self.operations[id].is_shared {

@@ -127,6 +127,9 @@ impl Scheduler {
         let is_in_doubt = |it: &&Operation| {
             it.outcome.is_in_doubt || (it.may_have_begun && !is_recorded(it)) || is_open_child(it)
         };
-        self.operations.iter().filter(is_in_doubt).map(|it| it.name.clone()).collect()
+        let asked = self.operations.iter().filter(is_in_doubt).map(|it| it.name.as_str());
+        let is_unasked = |step: &&str| !self.by_name.contains_key(*step);
+        let unasked = self.started_without_outcome().filter(is_unasked);
+        asked.chain(unasked).map(str::to_owned).collect()
     }
 }

@@ -10,7 +10,8 @@ use std::time::Duration;
 use quorate_types::Time;
 use quorate_types::workflow::note;
 
-use super::Scheduler;
+use super::{Scheduler, once};
+use crate::failure::Failure;
 use crate::run::events::TryId;
 use crate::run::operation::{OperationId, Phase};
 
@@ -62,8 +63,11 @@ impl Scheduler {
     }
 
     /// Whether a function that has returned has to wait for a step.
-    pub(in crate::run) fn has_running_shared_steps(&self) -> bool {
-        self.running.iter().any(|(id, step)| self.operations[*id].is_shared && !step.is_given_up)
+    pub(in crate::run) fn has_lasting_steps(&self) -> bool {
+        self.running.iter().any(|(id, step)| {
+            let operation = &self.operations[*id];
+            (operation.is_shared || operation.options.is_once) && !step.is_given_up
+        })
     }
 
     /// The function has asked for an entry that the journal lacks.
@@ -107,7 +111,8 @@ impl Scheduler {
 
     /// The step runs again if a branch waits for it again.
     pub(in crate::run) fn on_try_cancelled(&mut self, id: OperationId) {
-        if self.running.get(&id).is_some_and(|step| step.is_in_try()) {
+        if self.running.get(&id).is_some_and(|step| step.is_in_try() || step.starts_after.is_some())
+        {
             self.remove_running(id);
             self.renew(id);
         }
@@ -152,7 +157,8 @@ impl Scheduler {
 
             step.give_up_at.get_or_insert(deadline);
             step.would_repeat = will_repeat;
-            if !follows_failure && step.is_in_try() {
+            // Cancelling a step that may run only once would leave it in doubt.
+            if !follows_failure && step.is_in_try() && !self.operations[id].options.is_once {
                 self.shared.order(Order::Cancel(id));
             }
         }
@@ -163,12 +169,18 @@ impl Scheduler {
     }
 
     pub(in crate::run) fn give_up_overdue_steps(&mut self) {
+        let mut in_doubt = Vec::new();
         for (id, step) in &mut self.running {
             if step.give_up_at.take_if(|at| *at <= self.now).is_some() {
                 // A function that cannot be cancelled must not run beside its own repetition.
                 step.is_given_up = !step.would_repeat;
                 self.shared.order(Order::Cancel(*id));
+                in_doubt.extend(self.operations[*id].options.is_once.then_some(*id));
             }
+        }
+
+        for id in in_doubt {
+            self.stop_in_doubt(id, Failure::needs_repair(once::STOPPED));
         }
     }
 
@@ -192,7 +204,8 @@ impl Scheduler {
 
         for (id, step) in &mut self.running {
             let operation = &self.operations[*id];
-            if operation.is_shared && !(has_failed || operation.is_wanted() || step.is_recording) {
+            let is_needed = has_failed || operation.is_wanted() || operation.options.is_once;
+            if operation.is_shared && !is_needed && !step.is_recording {
                 step.is_given_up = true;
             }
         }

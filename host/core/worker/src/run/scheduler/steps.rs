@@ -6,10 +6,10 @@ use bytes::Bytes;
 use quorate_types::Time;
 use quorate_types::workflow::note;
 
-use super::Scheduler;
 use super::failures::Failed;
 use super::retries::Pause;
 use super::shared_steps::Order;
+use super::{Scheduler, once};
 use crate::failure::{Failure, Permanence};
 use crate::run::StepResult;
 use crate::run::events::{TryEvents, TryId};
@@ -34,6 +34,8 @@ pub(super) struct Running {
     is_dropped: bool,
     /// The events of the current try.
     events: Option<TryEvents>,
+    /// The additions that must be committed before the function is called for the first time.
+    pub(super) starts_after: Option<usize>,
     /// The pause before the next try.
     pub(super) pause: Option<Pause>,
     /// Whether the journal has had no space for a pause.
@@ -63,6 +65,7 @@ impl Scheduler {
             is_interruptible: false,
             is_dropped: false,
             events: None,
+            starts_after: None,
             pause: None,
             is_pause_refused: false,
             give_up_at: None,
@@ -78,8 +81,13 @@ impl Scheduler {
         }
     }
 
-    /// Returns `None` if a cancel has aborted the step since it was told to start.
+    /// Returns `None` if a cancel has aborted the step since it was told to start, or if its start has
+    /// to be committed first.
     pub(super) fn begin_try(&mut self, id: OperationId) -> Option<TryId> {
+        if self.note_start(id) {
+            return None;
+        }
+
         let step = self.running.get_mut(&id)?;
         let events = self.events.begin_try();
         let try_id = events.id;
@@ -113,6 +121,10 @@ impl Scheduler {
             Err(error) => error,
         };
         self.events.withdraw(Some(events));
+        if self.operations[id].options.is_once {
+            return self.fail_once(id, error);
+        }
+
         if error.delay.is_none() {
             let failures = &mut self.operations[id].failures;
             failures.count = failures.count.saturating_add(1);
@@ -130,6 +142,13 @@ impl Scheduler {
     pub(super) fn remove_running(&mut self, id: OperationId) -> Option<Running> {
         let mut step = self.running.remove(&id)?;
         self.events.withdraw(step.events.take());
+
+        let operation = &self.operations[id];
+        if operation.has_noted_start && operation.phase != Phase::Settled && !step.is_recording {
+            let cause =
+                if step.starts_after.is_some() { once::NEVER_CALLED } else { once::STOPPED };
+            self.stop_in_doubt(id, Failure::needs_repair(cause));
+        }
         Some(step)
     }
 
@@ -184,7 +203,11 @@ impl Scheduler {
     /// Gives up on a dropped step that has not returned in time.
     pub(in crate::run) fn cut_step(&mut self, id: OperationId) {
         let reason = format!("it was dropped, and had not returned {DROPPED_MAX:?} later");
-        self.end_with_failure(id, Failure::retryable(reason), FailureKind::Dropped);
+        let error = Failure::retryable(reason);
+        if self.operations[id].options.is_once {
+            return self.fail_once(id, error);
+        }
+        self.end_with_failure(id, error, FailureKind::Dropped);
     }
 
     /// Notes the steps that have been running for a while. Returns when the next one is due.
@@ -209,23 +232,30 @@ impl Scheduler {
 
     /// Buffers a step's result. The function gets it once it is in the journal.
     fn record_step(&mut self, id: OperationId, result: StepResult, mut events: TryEvents) {
-        let Some(step) = self.running.get_mut(&id) else { return };
+        let Some((took, began_after)) = self.begin_recording(id) else { return };
         let operation = &mut self.operations[id];
-        // From here on, no abort may take the result away.
+        operation.has_result = true;
+        self.events.close(&mut events);
+
+        let result = Content::Step { data: result.data, types: result.types, took };
+        let began_after = Some(began_after);
+        let addition = Addition::new(&operation.name, result);
+        self.journal.add_beside_steps(Addition { began_after, events: Some(events), ..addition });
+    }
+
+    /// Keeps a step running until its outcome is in the journal. Returns the time that it has taken,
+    /// and the journal's `seq` at its start.
+    pub(super) fn begin_recording(&mut self, id: OperationId) -> Option<(Duration, u64)> {
+        let step = self.running.get_mut(&id)?;
+        // From here on, no abort may take the outcome away.
         step.is_interruptible = false;
         step.is_recording = true;
         step.give_up_at = None;
         step.is_given_up = false;
-        operation.has_result = true;
-        self.events.close(&mut events);
 
         let took = self.now.since(step.started);
         self.handover.longest_step = self.handover.longest_step.max(took);
-
-        let result = Content::Step { data: result.data, types: result.types, took };
-        let began_after = Some(step.began_after);
-        let addition = Addition::new(&operation.name, result);
-        self.journal.add_beside_steps(Addition { began_after, events: Some(events), ..addition });
+        Some((took, step.began_after))
     }
 
     /// Ends a step with a failure, which is recorded only if the function goes on after it.
@@ -263,7 +293,13 @@ impl Scheduler {
     }
 
     /// Ends the attempt from within a step, so that the function cannot take `error` for a failure.
-    fn stop_at_step(&mut self, id: OperationId, error: Failure) {
+    fn stop_at_step(&mut self, id: OperationId, mut error: Failure) {
+        if error.permanence == Permanence::AfterEffect {
+            error = error.with_advice(&format!(
+                "its effect may have happened, so it runs again only after `quorate task retry {}`",
+                self.task
+            ));
+        }
         if error.retry {
             self.events.on_failed();
         }

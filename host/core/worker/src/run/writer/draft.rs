@@ -229,7 +229,7 @@ pub(super) fn fill(write: &mut Write, place: Place, blob: Payload) {
     }
 }
 
-fn cause_of(described: Option<&[u8]>, after: u64, kind: FailureKind) -> String {
+fn cause_of(described: Option<&[u8]>, after: Option<u64>, kind: FailureKind) -> String {
     let mut cause = match kind {
         FailureKind::Error => json!({ "after": after }),
         FailureKind::Permanent => {
