@@ -84,6 +84,8 @@ pub enum Invariant {
     BackPressure,
     /// A run gets a version that can continue it, outlasts its failures, compensates, and keeps its saves.
     NeverAbandoned,
+    /// A step that may run only once starts again only after a retry that names it.
+    StartsOnce,
     /// A session's turns run one at a time, in the order in which they become due.
     TurnOrder,
     /// A session's state is that of a sequential run of its completed turns.
@@ -166,6 +168,7 @@ impl fmt::Display for Invariant {
             Self::WorkflowResult => "workflow result",
             Self::BackPressure => "back-pressure",
             Self::NeverAbandoned => "never abandoned",
+            Self::StartsOnce => "starts once",
             Self::TurnOrder => "turn order",
             Self::SessionState => "session state",
             Self::Delivery => "delivery",

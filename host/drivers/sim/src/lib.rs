@@ -50,6 +50,7 @@ pub use scenarios::failover::{Failover, LeaderExit, run_failover};
 pub use scenarios::growth::run_growth;
 pub use scenarios::initial_raise::{run_leader_loss_before_raise, run_raise_with_lost_server};
 pub use scenarios::machines::{run_full_disk, run_hung_disk, run_wrong_clocks};
+pub use scenarios::once_steps::run_payment;
 pub use scenarios::ordering::{run_backlog, run_transfers};
 pub use scenarios::partition::{
     LEADERLESS_MAX, Partition, PartitionReport, PartitionScenario, idle_elections, run_partition,

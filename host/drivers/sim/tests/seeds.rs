@@ -21,9 +21,9 @@ use quorate_sim::{
     QUOTA_COUNTER, RARE_COUNTERS, SESSION_COUNTERS, Summary, Violation, WORKER_COUNTERS,
     WORKFLOW_COUNTERS, idle_elections, run_backlog, run_batch, run_blob_churn, run_cancelled_turn,
     run_capped_workflow, run_failover, run_full_disk, run_growth, run_hung_disk, run_key_races,
-    run_leader_loss_before_raise, run_partition, run_paused_turn, run_raise_with_lost_server,
-    run_restarts, run_rogue_worker, run_rolling_upgrade, run_seed, run_transfers, run_wrong_clocks,
-    shrink,
+    run_leader_loss_before_raise, run_partition, run_paused_turn, run_payment,
+    run_raise_with_lost_server, run_restarts, run_rogue_worker, run_rolling_upgrade, run_seed,
+    run_transfers, run_wrong_clocks, shrink,
 };
 use quorate_types::{Faults, Lane};
 
@@ -118,6 +118,7 @@ sweeps! {
     racing_submissions_of_one_key_make_one_task,
     workflow_waits_at_a_cap,
     pausing_run_is_never_abandoned,
+    payment_starts_again_only_if_a_retry_names_it,
     restricted_worker_gains_nothing_by_arbitrary_frames,
     blobs_survive_a_minority_after_any_change_of_voters,
 }
@@ -614,6 +615,17 @@ fn pausing_run_is_never_abandoned(tier: Tier) {
         let violations = run_paused_turn(1, 1, &bug).violations;
         assert_detected(&violations, Invariant::NeverAbandoned, message);
     }
+}
+
+fn payment_starts_again_only_if_a_retry_names_it(tier: Tier) {
+    let _serial = serialize();
+    for (seed, shards) in (1..=tier.count(4, 200)).zip([1, 2].into_iter().cycle()) {
+        assert_eq!(run_payment(seed, shards, &Faults::none()).violations, [], "seed {seed}");
+    }
+
+    let forgetful = Faults::none().with(|bugs| bugs.start_forgotten = true);
+    let violations = run_payment(1, 1, &forgetful).violations;
+    assert_detected(&violations, Invariant::StartsOnce, "has paid twice");
 }
 
 fn blobs_survive_a_minority_after_any_change_of_voters(tier: Tier) {

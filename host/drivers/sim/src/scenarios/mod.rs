@@ -6,12 +6,14 @@ pub(crate) mod failover;
 pub(crate) mod growth;
 pub(crate) mod initial_raise;
 pub(crate) mod machines;
+pub(crate) mod once_steps;
 pub(crate) mod ordering;
 pub(crate) mod partition;
 pub(crate) mod paused_runs;
 pub(crate) mod restarts;
 pub(crate) mod rogue_worker;
 pub(crate) mod rolling_upgrade;
+mod scripted_worker;
 mod steps;
 pub(crate) mod task_keys;
 

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
-use quorate_types::agent::Registration;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::run::{Pause, TENTATIVE_CANCEL_MS};
 use quorate_types::service::{Consistency, StateQuery, op};
@@ -14,24 +13,21 @@ use quorate_types::view::TaskView;
 use quorate_types::worker::WorkerRequest;
 use quorate_types::workflow::{EntryContent, JournalWrite, NewEntry};
 use quorate_types::{
-    AgentId, Faults, GroupId, Incarnation, NodeId, NodeService as _, Payload, Reply, Request,
-    Submission, TaskId, TaskSpec, TaskState, Token,
+    Faults, GroupId, NodeId, Payload, Request, Submission, TaskId, TaskSpec, TaskState, Token,
 };
 
 use crate::invariant::Invariant;
 use crate::runner::Outcome;
 use crate::runtime::SimRuntime;
 use crate::scenarios::Fixture;
-use crate::scenarios::steps::{NODES, handle, run_script, send, submit};
-use crate::workload::workers::external_spec;
+use crate::scenarios::scripted_worker::{CAPABILITY, Worker};
+use crate::scenarios::steps::{NODES, run_script, send, submit};
 
-const CAPABILITY: &str = "chat";
 const SESSION: &str = "customer";
 /// More than a task has by default.
 const FAILURES: usize = 4;
 /// These rounds of polls together outlast the longest backoff of those failures.
 const ROUNDS: usize = 10;
-const POLL_MS: u64 = 300;
 
 /// Follows one turn that pauses on failure. The seed chooses the nodes of its workers and its client.
 pub fn run_paused_turn(seed: u64, shards: u16, faults: &Faults) -> Outcome {
@@ -97,47 +93,6 @@ pub fn run_cancelled_turn(seed: u64, shards: u16, faults: &Faults) -> Outcome {
         turn.give_up(token).await?;
         turn.expect_to_be_cancelled_with_its_save().await
     })
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Worker {
-    version: &'static str,
-    node: NodeId,
-    agent: AgentId,
-    incarnation: Incarnation,
-}
-
-impl Worker {
-    async fn register(
-        fixture: &Fixture,
-        node: NodeId,
-        version: &'static str,
-    ) -> Result<Self, String> {
-        let mut registration = Registration::from(external_spec(version, node, &[CAPABILITY], 1));
-        registration.profile.version = Some(version.to_owned());
-        registration.profile.failing = Some([].into());
-
-        let (agent, incarnation) =
-            send(fixture, node, op::register_with_options(registration)).await?;
-        Ok(Self { version, node, agent, incarnation })
-    }
-
-    async fn poll(self, fixture: &Fixture) -> Result<Option<(TaskId, Token)>, String> {
-        let Self { node, agent, incarnation, .. } = self;
-        // A node that is behind would otherwise deliver a lease that has ended.
-        send(
-            fixture,
-            node,
-            Request::ReadBarrier(handle(fixture, node)?.layout().shards().collect()),
-        )
-        .await?;
-
-        let take = Request::Take { agent, incarnation, max: 1, wait_ms: POLL_MS, holding: None };
-        let Reply::Leases(grants) = send(fixture, node, op::untyped(take)).await? else {
-            return Err("a poll got no list of leases".to_owned());
-        };
-        Ok(grants.first().map(|grant| (grant.lease.task, grant.lease.token)))
-    }
 }
 
 struct Turn<'a> {
