@@ -19,6 +19,7 @@ import nginx
 from with_cluster import Cluster
 
 from .cases import (
+    bank,
     blocking,
     cancels,
     credentials,
@@ -29,6 +30,7 @@ from .cases import (
     locks,
     network,
     nodes,
+    once,
     outages,
     output,
     reading,
@@ -46,10 +48,12 @@ from .trial import Subject, Trial
 
 # Importing a module adds its cases. The slowest modules start first.
 MODULES = (
+    bank,
     network,
     blocking,
     deploys,
     outages,
+    once,
     sandbox,
     credentials,
     signals,

@@ -33,6 +33,11 @@ has the step's name among its facts. A child is a `plain` task, unless the table
 | values        | Compares the results of steps with the originals, and again after `replay`      |
 | count         | Counts the turns of its session under an integer key                            |
 | unstorable    | Runs `charge`, whose result cannot be stored. An error runs `charge-again`.     |
+| transfer      | Runs `quote`, `pay` with `once`, and `mail`. Returns the result of `pay`.       |
+|               | An error of `pay` runs `decline`. A cancel runs `undo-` and the steps in doubt. |
+| hasty-transfer | Runs `pay` with `once` and a timeout of 300 ms                                 |
+| quoted-transfer | Runs `pay` with `once`, beside a step `quote` that fails at once in attempt 1 |
+| transfers     | Runs `pay-0` and `pay-1` concurrently, each with `once`                         |
 
 A worker may have one of these changes:
 
@@ -112,6 +117,10 @@ class Run:
     def retry(self, from_step: str | None = None) -> None:
         query = f"?from={from_step}" if from_step else ""
         self._t.api.json("POST", f"/v1/tasks/{self.id}/retry{query}")
+
+    def supply(self, step: str, result: object) -> None:
+        body = {"value": json.dumps(result)}
+        self._t.api.json("PUT", f"/v1/tasks/{self.id}/steps/{step}", body)
 
     def await_entry(self, name: str) -> Json:
         return self._t.until(f"the entry {name}", lambda: self.journal().get(name))

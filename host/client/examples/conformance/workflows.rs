@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
+use futures::TryFutureExt as _;
 use futures::future::{Either, select};
-use quorate_client::{Job, JobError};
+use quorate_client::{Job, JobError, StepOptions};
 
 use crate::{LOCK_TTL, Settings, lock_account, obey};
 
@@ -48,6 +49,10 @@ impl Workflows {
             "values" => self.values().await,
             "count" => return self.count().await,
             "unstorable" => self.unstorable().await,
+            "transfer" => return Box::pin(self.transfer()).await,
+            "hasty-transfer" => Box::pin(self.hasty_transfer()).await,
+            "quoted-transfer" => Box::pin(self.quoted_transfer()).await,
+            "transfers" => Box::pin(self.transfers()).await,
             other => Err(JobError::permanent(format!("unknown workflow: {other}"))),
         };
         ended.map(str::to_owned)
@@ -291,6 +296,42 @@ impl Workflows {
         if self.job.step("charge", move || charge).await.is_err() {
             self.step("charge-again").await?;
         }
+        Ok("done")
+    }
+
+    async fn pay(&self, name: &str, options: StepOptions) -> Result<String, JobError> {
+        let pay = || self.directed(name).map_ok(|()| "done".to_owned());
+        self.job.step_with(name, options.once(), pay).await
+    }
+
+    async fn transfer(&self) -> Result<String, JobError> {
+        self.step("quote").await?;
+        match self.pay("pay", StepOptions::default()).await {
+            Ok(receipt) => self.step("mail").await.map(|()| receipt),
+            Err(cancel) if cancel.is_cancelled() => {
+                self.step(&[&["undo".to_owned()], cancel.in_doubt()].concat().join("-")).await?;
+                Err(cancel)
+            }
+            Err(_declined) => self.step("decline").await.map(|()| "declined".to_owned()),
+        }
+    }
+
+    async fn hasty_transfer(&self) -> Ended {
+        self.pay("pay", StepOptions::default().timeout(Duration::from_millis(300))).await?;
+        Ok("done")
+    }
+
+    async fn quoted_transfer(&self) -> Ended {
+        let is_first = self.job.attempt == 1;
+        let quote =
+            || async move { if is_first { Err(JobError::retryable("no quote")) } else { Ok(()) } };
+        tokio::try_join!(self.pay("pay", StepOptions::default()), self.job.step("quote", quote))?;
+        Ok("done")
+    }
+
+    async fn transfers(&self) -> Ended {
+        let pay = |name| self.pay(name, StepOptions::default());
+        tokio::try_join!(pay("pay-0"), pay("pay-1"))?;
         Ok("done")
     }
 }

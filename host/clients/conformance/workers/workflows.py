@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 
-from quorate import AsyncClient, Cancelled, Job
+from quorate import AsyncClient, Cancelled, Job, StepFailed
 
 # `releases.py` edits this in a copy of the file.
 RELEASE = "release-a"
@@ -207,4 +207,36 @@ class Workflows:
             await self.job.step("charge", charge)
         except Exception:  # noqa: BLE001 - no error may get here
             await self.step("charge-again")
+        return "done"
+
+    async def _pay(self, name: str, timeout: float | None = None) -> object:
+        return await self.job.step(name, self.obey, self.job, name, once=True, timeout=timeout)
+
+    async def transfer(self) -> object:
+        await self.step("quote")
+        try:
+            receipt = await self._pay("pay")
+        except Cancelled as cancel:
+            await self.step("-".join(["undo", *cancel.in_doubt]))
+            raise
+        except StepFailed:
+            await self.step("decline")
+            return "declined"
+
+        await self.step("mail")
+        return receipt
+
+    async def hasty_transfer(self) -> object:
+        return await self._pay("pay", timeout=0.3)
+
+    async def transfers(self) -> str:
+        await asyncio.gather(self._pay("pay-0"), self._pay("pay-1"))
+        return "done"
+
+    async def quoted_transfer(self) -> str:
+        async def quote() -> None:
+            if self.job.attempt == 1:
+                raise ConnectionError("no quote")
+
+        await asyncio.gather(self._pay("pay"), self.job.step("quote", quote))
         return "done"

@@ -235,4 +235,43 @@ export class Workflows {
     }
     return "done";
   }
+
+  #pay(name: string, timeoutMs?: number): Promise<string> {
+    return this.job.step(name, () => this.obey(name).then(() => "done"), { once: true, timeoutMs });
+  }
+
+  async transfer(): Promise<string> {
+    await this.#step("quote");
+    let receipt: string;
+    try {
+      receipt = await this.#pay("pay");
+    } catch (error) {
+      if (error instanceof CancelledError) {
+        await this.#step(["undo", ...error.inDoubt].join("-"));
+        throw error;
+      }
+      await this.#step("decline");
+      return "declined";
+    }
+
+    await this.#step("mail");
+    return receipt;
+  }
+
+  hastyTransfer(): Promise<string> {
+    return this.#pay("pay", 300);
+  }
+
+  async quotedTransfer(): Promise<string> {
+    const quote = () => {
+      if (this.job.attempt === 1) throw new Error("no quote");
+    };
+    await Promise.all([this.#pay("pay"), this.job.step("quote", quote)]);
+    return "done";
+  }
+
+  async transfers(): Promise<string> {
+    await Promise.all([this.#pay("pay-0"), this.#pay("pay-1")]);
+    return "done";
+  }
 }
