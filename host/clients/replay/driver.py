@@ -11,12 +11,13 @@ from dataclasses import asdict
 from typing import Generic, TypeVar
 
 from .checks import Event, Run, is_paused
-from .hosted import Deployment, PostedLog, Source
+from .hosted import Deployment, Source
+from .hosted_log import HostedLog
 from .moved_cancels import forget_first_interruption
 from .processes import WorkerProcess
 from .trials import Trial
 from .turns import Write
-from .wire import Hosting, Json, proxy
+from .wire import Json, proxy, serving
 from .wire import Node as Server
 
 RUNS_AT_ONCE = 16
@@ -52,6 +53,8 @@ class Driver(Generic[T]):
         self._events: dict[str, dict[int, list[Event]]] = defaultdict(lambda: defaultdict(list))
         # The attempt of each task and token.
         self._leases: dict[tuple[str, int], int] = {}
+        # Present while the interpreter is hosted.
+        self._hosted_log: HostedLog[T] | None = None
         # A failure of any task in this group ends the run.
         self._tasks = asyncio.TaskGroup()
 
@@ -88,21 +91,28 @@ class Driver(Generic[T]):
     async def _serving(self, interpreter: Interpreter) -> AsyncIterator[None]:
         self._tasks = asyncio.TaskGroup()
         with ExitStack() as stack:
-            hosting = None
+            self._hosted_log = None
             if isinstance(interpreter, Source):
                 port = stack.enter_context(interpreter.sandbox.port())
-                hosting = Hosting(port, PostedLog(self._on_event).add, self._look_up_lease)
+                log = HostedLog(self._server, self._trial, self._on_event, self._on_commit)
+                self._hosted_log = log
+                variable, server = "REPLAY_URL", serving(log.serve, port)
+            else:
+                variable, server = (
+                    "QUORATE_URL",
+                    proxy(self._server, self._on_lease, self._on_write),
+                )
 
-            relay = proxy(self._server, self._on_lease, self._on_write, hosting)
-            async with relay as url, self._tasks:
-                self._settings["QUORATE_URL"] = url
+            async with server as url, self._tasks:
+                self._settings.pop("REPLAY_URL", None)
+                self._settings[variable] = url
                 try:
                     yield
                 finally:
                     await asyncio.gather(*(worker.kill() for worker in self._workers))
 
         # The cluster would otherwise go on offering tasks to the dead worker.
-        for agent in [] if hosting else await self._agents():
+        for agent in [] if self._hosted_log else await self._agents():
             path = f"/v1/agents/{agent['id']}?incarnation={agent['incarnation']}"
             await self._server.send("DELETE", path)
 
@@ -173,6 +183,8 @@ class Driver(Generic[T]):
                 continue
 
             task = await self._task(trial)
+            if self._hosted_log:
+                await self._hosted_log.read_journal(trial)
             if task.get("finished"):
                 return
             yield task
@@ -225,13 +237,6 @@ class Driver(Generic[T]):
     def _on_lease(self, lease: Json) -> None:
         self._leases[lease["task"], lease["token"]] = lease["attempt"]
 
-    async def _look_up_lease(self, id: str, token: int) -> None:
-        """The proxy does not see a hosted worker's leases. One that has ended writes nothing."""
-        if (id, token) not in self._leases:
-            task = await self._server.send("GET", f"/v1/tasks/{id}")
-            if lease := task.get("lease"):
-                self._leases[id, lease["token"]] = task["attempts"]
-
     async def _on_write(self, write: Json, written: Json) -> None:
         trial = await self._trial(write["task"])
         attempt = self._leases[trial.id, write["token"]]
@@ -241,27 +246,30 @@ class Driver(Generic[T]):
             return
         trial.requests.append(write)
 
+        token = None if written["suspended"] else write["token"]
+        await self._on_commit(trial, Write(attempt, write["entries"]), token)
+
+    async def _on_commit(self, trial: T, write: Write, token: int | None) -> None:
+        """`token` is that of the attempt's lease, unless the task has suspended."""
         # A replay writes its latest save again, so ending every such attempt would end them all.
         known = {entry["name"] for _, entries in trial.writes for entry in entries}
-        names = {entry["name"] for entry in write["entries"]} - known
+        names = {entry["name"] for entry in write.entries} - known
         has_progressed = any(not name.startswith("$running/") for name in names)
 
-        trial.writes.append(Write(attempt, write["entries"]))
+        trial.writes.append(write)
         is_cancel_due = len(trial.writes) == trial.cancel_after
-        trial.unsent += [entry["name"] for entry in write["entries"] if entry.get("signal")]
+        trial.unsent += [entry["name"] for entry in write.entries if entry.get("signal")]
 
         is_parked = await self._parks(trial)
         is_crash = has_progressed and trial.rng.random() < trial.crash_chance
-        if (is_parked or is_crash) and not written["suspended"]:
-            trial.forced.add(attempt)
-            body = {"token": write["token"], "delay_ms": 1, "reason": "a forced replay"}
+        if (is_parked or is_crash) and token is not None:
+            trial.forced.add(write.attempt)
+            body = {"token": token, "delay_ms": 1, "reason": "a forced replay"}
             await self._server.send("POST", f"/v1/tasks/{trial.id}/defer", body)
 
         if is_cancel_due:
             await self._cancel(trial)
-        while trial.unsent and trial.rng.random() < (
-            trial.wake_chance if written["suspended"] else 0.2
-        ):
+        while trial.unsent and trial.rng.random() < (trial.wake_chance if token is None else 0.2):
             await self._signal_any(trial)
 
     async def _parks(self, trial: T) -> bool:

@@ -1,30 +1,15 @@
-"""Deploys an interpreter's source to the node's sandbox, in place of starting a process.
-
-The checker has to see each write before the worker has its answer, and a node drops log lines beyond
-a hundred a second. So a hosted interpreter gets the checker's proxy in `REPLAY_URL`, and:
-
-- copies it to `QUORATE_URL` before its worker runs. The proxy adds the token.
-- posts its log lines to `REPLAY_URL/log?first=N`. N counts the earlier lines of the same attempt, so
-  requests may overtake each other.
-
-The conformance suite covers the direct route from the sandbox to the node.
-"""
+"""Deploys an interpreter's source to the node's sandbox, in place of starting a process."""
 
 import asyncio
-import json
 import os
 import tempfile
 import uuid
-from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from releases import FIRST, copy_sources
-
-from .checks import Event
-from .processes import OnEvent
 
 # Enough for the runs that a driver starts at once, and for their children.
 INSTANCES = 20
@@ -69,9 +54,9 @@ class Deployment:
     @classmethod
     async def start(cls, source: Source, settings: dict[str, str], log: int) -> "Deployment":
         deployment = cls(source, settings["QUORATE_NAMESPACE"], log)
-        url = settings["QUORATE_URL"]
+        url = settings["REPLAY_URL"]
         env = {name: it for name, it in settings.items() if name.startswith("REPLAY_") and it}
-        flags = [f"--env={name}={it}" for name, it in (env | {"REPLAY_URL": url}).items()]
+        flags = [f"--env={name}={it}" for name, it in env.items()]
         flags += ["--name", deployment._name, "--http", url.removeprefix("http://")]
         flags += ["--concurrency", str(INSTANCES)]
 
@@ -100,20 +85,3 @@ class Deployment:
             *line, env=env, stdout=self._log, stderr=self._log
         )
         assert await process.wait() == 0, f"`quorate agent {arguments[0]}` has failed"
-
-
-class PostedLog:
-    """Passes on the posted lines of each attempt in their order."""
-
-    def __init__(self, on_event: OnEvent) -> None:
-        self._on_event = on_event
-        self._next: dict[tuple[str, int], int] = defaultdict(int)
-        self._early: dict[tuple[str, int, int], Event] = {}
-
-    def add(self, first: int, lines: bytes) -> None:
-        for number, line in enumerate(lines.splitlines(), first):
-            task, attempt, *event = json.loads(line)
-            self._early[task, attempt, number] = Event(*event)
-            while due := self._early.pop((task, attempt, self._next[task, attempt]), None):
-                self._next[task, attempt] += 1
-                self._on_event(task, attempt, due)

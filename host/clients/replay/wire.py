@@ -4,9 +4,8 @@ import asyncio
 import json
 import re
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager, closing, suppress
-from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -18,23 +17,11 @@ Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 OnWrite = Callable[[Json, Json], Awaitable[None]]
 # Gets a lease before the worker does.
 OnLease = Callable[[Json], None]
+Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Coroutine[Any, Any, None]]
 
 LEASE = re.compile(rb'"lease": ?(\{[^{}]*\})')
 JOURNAL_WRITE = re.compile(rb"POST /v1/(?:tasks(?:/(\w+)/|:)journal|agents/\w+/exchange)[ ?]")
-POSTED_LOG = re.compile(rb"POST /log\?first=(\d+) ")
 READ_BYTES = 1 << 16
-REPLACED_HEADERS = re.compile(rb"(?i)\r\n(?:authorization|content-length|transfer-encoding):[^\r]*")
-
-
-@dataclass(frozen=True)
-class Hosting:
-    """What the proxy does for a hosted worker. See `hosted.py`."""
-
-    port: int
-    # Gets the number of the first line, and the lines.
-    on_log: Callable[[int, bytes], None]
-    # Gets the task and the token of a write, before the node does.
-    before_write: Callable[[str, int], Awaitable[None]]
 
 
 async def read_message(reader: asyncio.StreamReader) -> tuple[bytes, bytes]:
@@ -145,9 +132,7 @@ class Frames:
 
 
 @asynccontextmanager
-async def proxy(
-    node: Node, on_lease: OnLease, on_write: OnWrite, hosting: Hosting | None
-) -> AsyncIterator[str]:
+async def proxy(node: Node, on_lease: OnLease, on_write: OnWrite) -> AsyncIterator[str]:
     """Yields the proxy's URL."""
 
     def find_leases(answer: bytes) -> None:
@@ -187,15 +172,6 @@ async def proxy(
             while True:
                 head, body = await read_message(reader)
                 found = JOURNAL_WRITE.match(head)
-                if hosting:
-                    if posted := POSTED_LOG.match(head):
-                        hosting.on_log(int(posted[1]), body)
-                        writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
-                        continue
-                    if found:
-                        await hosting.before_write(found[1].decode(), json.loads(body)["token"])
-                    head = _with_token(head, node.token, len(body))
-
                 is_stream = TARGET.encode() in head.partition(b"\r\n")[0]
                 upstream.write(head + body)
                 answer_head = await answers.readuntil(b"\r\n\r\n")
@@ -215,27 +191,23 @@ async def proxy(
                     await asyncio.gather(*(on_write(*one) for one in writes))
                 writer.write(answer_head + answer)
 
-    # asyncio would collect the task of a client that has gone, before `on_write` has its write.
-    relays: set[asyncio.Task[None]] = set()
+    async with serving(relay, 0) as url:
+        yield url
+
+
+@asynccontextmanager
+async def serving(serve: Serve, port: int) -> AsyncIterator[str]:
+    """Yields the URL of a server on loopback."""
+    # asyncio would collect the task of a client that has gone, before its request has been handled.
+    connections: set[asyncio.Task[None]] = set()
 
     def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        task = asyncio.create_task(relay(reader, writer))
-        relays.add(task)
-        task.add_done_callback(relays.discard)
+        task = asyncio.create_task(serve(reader, writer))
+        connections.add(task)
+        task.add_done_callback(connections.discard)
 
-    port = hosting.port if hosting else 0
     with closing(await asyncio.start_server(accept, "127.0.0.1", port)) as server:
-        try:
-            yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        finally:
-            # The node keeps idle connections, and would use them for the port's next proxy.
-            for task in relays if hosting else ():
-                task.cancel()
-
-
-def _with_token(head: bytes, token: str, length: int) -> bytes:
-    added = f"authorization: Bearer {token}\r\ncontent-length: {length}\r\n\r\n"
-    return REPLACED_HEADERS.sub(b"", head).removesuffix(b"\r\n") + added.encode()
+        yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
 
 def _writes(task: bytes | None, body: Json, answer: Json) -> list[tuple[Json, Json]]:

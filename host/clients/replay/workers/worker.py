@@ -17,9 +17,8 @@ Node = dict[str, Any]
 DEPLOY = os.environ.get("REPLAY_DEPLOY", "")
 # `releases.py` edits this in a copy of the file.
 RELEASE = "release-a"
-# Set in the sandbox. See `hosted.py`.
-if PROXY := os.environ.get("REPLAY_URL"):
-    os.environ["QUORATE_URL"] = PROXY
+# Set in the sandbox. See `hosted_log.py`.
+CHECKER = os.environ.get("REPLAY_URL")
 
 
 class Declined(Exception):
@@ -36,16 +35,22 @@ class Interpreter:
         self.events = itertools.count()
         self.saves = itertools.count()
         self.lines = itertools.count()
+        if CHECKER:
+            self.post(0, "")
+
+    def post(self, number: int, line: str) -> None:
+        assert CHECKER
+        with closing(HTTPConnection(CHECKER.removeprefix("http://"))) as connection:
+            connection.request("POST", f"/log/{self.job.id}/{self.job.attempt}/{number}", line)
+            connection.getresponse().close()
 
     def log(self, kind: str, name: str, what: str = "") -> None:
         if kind != "return" and self.job.cancelled:
             return
 
         line = json.dumps([self.job.id, self.job.attempt, kind, name, what])
-        if PROXY:
-            with closing(HTTPConnection(PROXY.removeprefix("http://"))) as connection:
-                connection.request("POST", f"/log?first={next(self.lines)}", line)
-                connection.getresponse().close()
+        if CHECKER:
+            self.post(next(self.lines), line)
         else:
             # One write, because the threads of steps log too.
             os.write(1, f"{line}\n".encode())

@@ -16,9 +16,8 @@ interface Node {
 
 // `releases.py` edits this in a copy of the file.
 const RELEASE = "release-a";
-const { REPLAY_DEPLOY: deploy, REPLAY_URL: proxy } = process.env;
-// Set in the sandbox. See `hosted.py`.
-if (proxy) process.env.QUORATE_URL = proxy;
+// The URL is set in the sandbox. See `hosted_log.py`.
+const { REPLAY_DEPLOY: deploy, REPLAY_URL: checker } = process.env;
 
 class Interpreter {
   #entries = 0;
@@ -38,20 +37,26 @@ class Interpreter {
     if (this.job.signal.aborted && kind !== "return") return;
 
     const line = `${JSON.stringify([this.job.id, this.job.attempt, kind, name, what])}\n`;
-    if (!proxy) process.stdout.write(line);
-    else if (this.#unposted.push(line) === 1) queueMicrotask(() => this.#post());
+    if (!checker) process.stdout.write(line);
+    else if (this.#unposted.push(line) === 1) queueMicrotask(() => void this.#post());
   }
 
-  #post(): void {
+  async #post(): Promise<void> {
+    if (this.#unposted.length > 0) await this.report();
+  }
+
+  /** Posts the new lines. The checker reads the journal before it answers. */
+  async report(): Promise<void> {
     const lines = this.#unposted.splice(0);
-    const url = `${proxy}/log?first=${this.#postedLines}`;
+    const url = `${checker}/log/${this.job.id}/${this.job.attempt}/${this.#postedLines}`;
     this.#postedLines += lines.length;
     // The checker notices a line that is missing.
-    fetch(url, { method: "POST", body: lines.join("") }).catch(console.error);
+    await fetch(url, { method: "POST", body: lines.join("") }).catch(console.error);
   }
 
   async work(node: Node, name: string): Promise<string> {
     this.log("run", name, `${node.id}`);
+    if (checker) await this.report();
     await setTimeout(node.amount);
     const stamp = `${node.id}@${this.job.attempt}`;
     if (node.flag && this.job.attempt % 3) throw Object.assign(new Error(stamp), { stamp });
@@ -189,11 +194,16 @@ function show(value: unknown): string {
   return ("name" in value ? String(value.name) : "") + value.text.replaceAll('"', "");
 }
 
-const program = (job: TaskJob) =>
-  new Interpreter(job).run(job.json() as Node, false).then(() => "done");
+async function program(job: TaskJob): Promise<string> {
+  const interpreter = new Interpreter(job);
+  if (checker) await interpreter.report();
+  await interpreter.run(job.json() as Node, false);
+  return "done";
+}
 
 async function turn(job: TaskJob, programs: Node[]): Promise<string> {
   const interpreter = new Interpreter(job);
+  if (checker) await interpreter.report();
   interpreter.log("begin", RELEASE, deploy);
   await interpreter.run(programs[Number(deploy)] as Node, false);
   interpreter.log("end", "");
