@@ -1,6 +1,6 @@
 /** Interprets the random workflows with the combinators of `Promise`. */
 
-import { setTimeout } from "node:timers/promises";
+import { setImmediate, setTimeout } from "node:timers/promises";
 
 import { CancelledError, ChildFailedError, Payload, PermanentError } from "quorate";
 import { StepFailedError, Worker, type SessionJob, type TaskJob } from "quorate";
@@ -69,6 +69,9 @@ class Interpreter {
     for (const number of [0, 1, 2]) {
       const token = `${name}.${number}@${this.job.attempt}`;
       this.turn.emit(token);
+      // The library hands an event to the core at the end of this turn of the event loop, and a
+      // posted line would overtake it.
+      if (checker) await setImmediate();
       this.log("token", name, token);
       // Every other stream ignores the abort, and must not keep the process alive.
       await setTimeout(node.amount, undefined, node.id % 2 ? { ref: false } : { signal });
