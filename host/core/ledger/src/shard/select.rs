@@ -214,8 +214,7 @@ pub(super) fn retry_from(
 ) -> StepResult {
     let (task, changed) = select_rewound(cx, journals, id)?;
 
-    journals.rewind(cx, &task, entry)?;
-    journals.forget_start(cx, id, entry);
+    journals.rewind_and_restart(cx, &task, entry)?;
     journals.requeue(cx, task);
     Ok(Outcome::TasksChanged(changed))
 }

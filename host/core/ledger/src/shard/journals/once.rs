@@ -1,14 +1,15 @@
 //! Steps that may run only once.
 //!
 //! A worker writes the note `$once/STEP` before it calls the step's function, and no worker calls it
-//! while another attempt's note is there. Only a retry that names the step removes the note.
+//! while another attempt's note is there. Only a retry that names the step removes the note, and only
+//! while the step has no result.
 //!
 //! The note comes with `$tried/STEP`, and the step is *in doubt* while it has both and no outcome. A
 //! retry from an earlier step forgets the outcome and the try, but not the start. The run may then
 //! never reach the step again, so the doubt returns only if it does.
 
 use bytes::Bytes;
-use quorate_types::run::doubt_advice;
+use quorate_types::run::{doubt_advice, retry_from_command};
 use quorate_types::workflow::{EntryContent, EntryKind, NewEntry, note};
 use quorate_types::{Payload, RequestError, TaskId};
 
@@ -55,8 +56,45 @@ impl Journals {
         }
     }
 
-    /// Lets a step start again.
-    pub(in crate::shard) fn forget_start(&mut self, cx: &mut Ctx<'_>, id: TaskId, step: &str) {
+    /// Like [`Self::rewind`], and lets the named step start again unless it has a result. The command
+    /// may be the late answer to a doubt that someone else has ended.
+    pub(in crate::shard) fn rewind_and_restart(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        task: &Task,
+        step: &str,
+    ) -> Result<(), RequestError> {
+        let outcome = self.entry(task.id, step).filter(|it| it.content.is_from_handler());
+        let has_result = outcome.is_some_and(|it| it.content.error.is_none());
+
+        self.rewind(cx, task, step)?;
+        if !has_result {
+            self.forget_start(cx, task.id, step);
+        }
+        Ok(())
+    }
+
+    /// Refuses to forget a child whose replacement could repeat a step, unless the retry names it.
+    pub(super) fn check_forgotten_child(
+        cx: &Ctx<'_>,
+        parent: &Task,
+        name: &str,
+        child: TaskId,
+    ) -> Result<(), RequestError> {
+        let has_once = |child: &Task| child.run().has_once || child.run().has_once_below;
+        // The record of a finished child may be on disk, or gone.
+        if !parent.run().has_once_below || cx.task(child).is_some_and(|child| !has_once(child)) {
+            return Ok(());
+        }
+
+        let command = retry_from_command(parent.id, name);
+        Err(RequestError::Conflict(clip(format!(
+            "this retry would spawn the child `{name}` again, which could repeat a step that may run \
+             only once; to allow that, first use `{command}`"
+        ))))
+    }
+
+    pub(super) fn forget_start(&mut self, cx: &mut Ctx<'_>, id: TaskId, step: &str) {
         self.drop_entry(id, &format!("{}{step}", note::ONCE), &mut cx.store.journal_blobs());
     }
 

@@ -80,6 +80,12 @@ impl Journals {
         let forgotten = self.entries(id, 0).filter(|entry| is_forgotten(entry, &from));
         let forgotten: Vec<_> =
             forgotten.map(|it| (it.content.name.clone(), it.content.task)).collect();
+        for (other, child) in forgotten.iter().filter(|(other, _child)| other != name) {
+            if let Some(child) = child {
+                Self::check_forgotten_child(cx, task, other, *child)?;
+            }
+        }
+
         for (name, child) in forgotten {
             self.drop_entry(id, &name, &mut cx.store.journal_blobs());
             self.drop_entry(id, &format!("{}{name}", note::TIMER), &mut cx.store.journal_blobs());

@@ -161,6 +161,7 @@ fn early_signal_with_the_name_of_the_step_gives_way_to_its_result() {
 fn retry_of_an_ancestor_spawns_no_child_again_that_may_have_paid() {
     let mut run = Run::new();
     let lease @ (root, _token) = run.begin_default();
+    run.write(adds(lease, [step("quote", "30")]));
     run.write(awaits(lease, [child("order")]));
     let order = run.child(root, "order");
     let lease = run.lease_default(order, "v1");
@@ -183,6 +184,26 @@ fn retry_of_an_ancestor_spawns_no_child_again_that_may_have_paid() {
 
     let lease = run.lease_default(root, "v1");
     run.pause(lease);
+    let refusal = run.refusal(ShardCommand::RetryFrom(root, "quote".into())).to_string();
+    assert!(refusal.contains(&format!("retry {root} --from order")), "{refusal}");
     run.retry_from(root, "order");
     assert!(!run.has_entry(root, "order"));
+}
+
+#[test]
+fn late_retry_from_a_step_that_has_got_its_result_does_not_start_it() {
+    let mut run = Run::new();
+    let id = run.doubtful();
+    run.supply(id, "pay", "7");
+    let lease = run.lease_default(id, "v1");
+    run.pause(lease);
+
+    run.retry_from(id, "pay");
+    assert!(run.has_entry(id, START) && !run.has_entry(id, "pay"));
+
+    let lease = run.lease_default(id, "v1");
+    run.write(adds(lease, [step("$failed/1/pay", "started before")]));
+    run.pause(lease);
+    run.retry_from(id, "pay");
+    assert!(!run.has_entry(id, START));
 }
