@@ -167,6 +167,7 @@ class Client:
     cancel_all = _blocking(AsyncClient.cancel_all)
     retry = _blocking(AsyncClient.retry)
     retry_all = _blocking(AsyncClient.retry_all)
+    supply_result = _blocking(AsyncClient.supply_result)
     remove = _blocking(AsyncClient.remove)
 
     signal = _blocking(AsyncClient.signal)
