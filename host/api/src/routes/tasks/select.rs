@@ -81,7 +81,7 @@ pub(crate) async fn supply_result(input: &Input, body: SupplyResult) -> ApiResul
     // Every replay would fail to decode any other value.
     if let Err(error) = serde_json::from_slice::<IgnoredAny>(result) {
         let detail = format!("the step's result is not JSON: {error}");
-        return Err(ApiError::invalid(detail, "put a string in double quotes"));
+        return Err(ApiError::invalid(detail, r#"put a string in double quotes, as in '"text"'"#));
     }
 
     let step = &input.subresource;

@@ -75,11 +75,11 @@ impl Session<'_> {
             .emit(&counts, |counts| format!("{} {tasks} {}", counts.count, change.done()))?;
         if counts.skipped > 0 {
             let reason = if matches!(change, Change::Retry { paused: true, .. }) {
-                "are past their deadline, or have paused after a step's effect; `quorate task why \
-                 ID` tells which, and how to go on"
+                "are past their deadline, have paused after a step's effect, or have a step in doubt; \
+                 `quorate task why ID` tells which, and how to go on"
             } else {
-                "cannot be retried after their deadline, or after a later turn of their session; \
-                 submit them again if their steps may run a second time"
+                "cannot be retried after their deadline, after a later turn of their session, or with \
+                 a step in doubt; `quorate task retry ID` tells which"
             };
             notice(&format!("note: {} more {reason}", counts.skipped));
         }

@@ -12,7 +12,7 @@ pub(super) fn describe(run: &RunView) -> Vec<(&'static str, String)> {
     let mut facts = Vec::new();
     facts.extend(run.version.clone().map(|version| ("version", version)));
     facts.extend(run.paused.map(|since| ("paused since", time_text(since))));
-    if run.until_retry {
+    if run.until_retry && run.in_doubt.is_empty() {
         let text = "only `quorate task retry`, because another attempt could repeat an effect";
         facts.push(("resumed by", text.to_owned()));
     }
