@@ -23,6 +23,7 @@ pub(crate) const DEPLOYED: &str = "deployed";
 /// The reasons for which a paused run, or one in a backoff, is queued before its time.
 pub(super) const ENDS_OF_DELAY: [&str; 3] =
     ["it is being cancelled", "a worker of another version is up", "its session got a message"];
+const OPERATORS_RETRY: &str = "retried by its owner";
 
 /// A result that tells which lease's work made it.
 pub(crate) fn result_under(token: Token) -> Payload {
@@ -94,7 +95,12 @@ impl Tasks {
         let is_idle = !matches!(before.state, TaskState::Leased | TaskState::Completed);
         let ends_delay = before.state == TaskState::Retrying
             && reason.as_deref().is_some_and(|reason| ENDS_OF_DELAY.contains(&reason));
-        if state == TaskState::Queued && (ends_delay || is_idle && Script::of(labels).is_some()) {
+        // A retry queues a workflow twice: before and after the retries of its children.
+        let is_retried = matches!(before.state, TaskState::Retrying | TaskState::Queued)
+            && reason.as_deref() == Some(OPERATORS_RETRY);
+        if state == TaskState::Queued
+            && (ends_delay || is_retried || is_idle && Script::of(labels).is_some())
+        {
             self.entries.insert(task, TaskEntry { state, ..before });
             return Ok(());
         }
