@@ -171,7 +171,7 @@ Examples:
         from: Option<Name>,
         /// Record this result for the step of --from, instead of running the step again.
         #[arg(long, value_name = "JSON", requires = "from", conflicts_with = "all", conflicts_with_all = FILTERS, allow_negative_numbers = true)]
-        result: Option<String>,
+        result: Option<Text>,
         /// Select the paused runs, except those that have paused after a step's effect.
         #[arg(long, group = "selection", conflicts_with_all = ["ids", "state"])]
         paused: bool,
