@@ -115,8 +115,8 @@ REPLACEMENTS = {
         )
     },
     "failure-position": {
-        "Position { seq: after, failure: Some(entry.seq) }": (
-            "Position { seq: entry.seq.max(after), failure: None }"
+        "Position { seq, failure: Some(entry.seq) }": (
+            "Position { seq: entry.seq.max(seq), failure: None }"
         )
     },
     "lost-cause": {"error = error.with_cause(cause.clone());": ""},
