@@ -34,6 +34,14 @@ const PLAN_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval between plans while a proposal is in flight or a replica is moving.
 const REPLAN_INTERVAL: Duration = Duration::from_millis(100);
 
+/// What happens to a component that passes its check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Action {
+    Describe,
+    Deploy,
+    RollBack,
+}
+
 #[derive(Debug)]
 struct Check {
     /// `None` once the request has ended.
@@ -41,8 +49,7 @@ struct Check {
     id: DeploymentName,
     digest: Digest,
     spec: DeploymentSpec,
-    /// Whether a component that passes is deployed, or only described.
-    deploys: bool,
+    action: Action,
 }
 
 #[derive(Debug, Default)]
@@ -84,12 +91,29 @@ impl Deployments {
 
     pub(super) fn serve(&mut self, cx: &mut Ctx<'_>, id: PendingId, request: DeploymentRequest) {
         let system = cx.view.system();
-        let deploys = matches!(request, DeploymentRequest::Deploy(..));
+        let check = |name, digest, spec, action| Check {
+            request: Some(id),
+            id: name,
+            digest,
+            spec,
+            action,
+        };
         let command = match request {
-            DeploymentRequest::Deploy(name, digest, spec)
-            | DeploymentRequest::Check(name, digest, spec) => {
-                let check = Check { request: Some(id), id: name, digest, spec: *spec, deploys };
-                return self.check(cx, id, check);
+            DeploymentRequest::Deploy(name, digest, spec) => {
+                return self.check(cx, id, check(name, digest, *spec, Action::Deploy));
+            }
+            DeploymentRequest::Check(name, digest, spec) => {
+                return self.check(cx, id, check(name, digest, *spec, Action::Describe));
+            }
+            DeploymentRequest::RollBack(name) => {
+                if let Some(record) = system.deployment(&name)
+                    && let Some((digest, _version)) = record.previous
+                {
+                    let spec = record.spec.clone();
+                    return self.check(cx, id, check(name, digest, spec, Action::RollBack));
+                }
+                // The log refuses this, unless it is the retry of a rollback that has succeeded.
+                DeploymentCommand::RollBack(name, None)
             }
             DeploymentRequest::Scale(name, replicas) => DeploymentCommand::Scale(name, replicas),
             DeploymentRequest::Undeploy(name) => DeploymentCommand::Undeploy(name),
@@ -139,10 +163,16 @@ impl Deployments {
         let spec = check.spec.clone();
         let load = DeploymentLoad { key: None, id, spec, kept: None, secrets: None };
         let load = for_trial(cx, load);
-        let preparation = Preparation {
-            dry_run: is_new.then(DryRun::default),
-            ..preparation(cx, check.digest, load)
-        };
+
+        let mut preparation = preparation(cx, check.digest, load);
+        if check.action == Action::RollBack {
+            // The version may be older than the newest. But having been in use is not enough: its
+            // publisher must be trusted now.
+            preparation.trust.newest.clear();
+            preparation.trust.in_canary.clear();
+        } else {
+            preparation.dry_run = is_new.then(DryRun::default);
+        }
         self.checks.insert(cx.emit_ticketed(|ticket| Effect::Prepare(ticket, preparation)), check);
     }
 
@@ -153,18 +183,19 @@ impl Deployments {
         ticket: Ticket,
         result: Result<PreparedComponent, PreparationError>,
     ) {
-        let Some(Check { request, id, digest, spec, deploys }) = self.checks.remove(&ticket) else {
+        let Some(Check { request, id, digest, spec, action }) = self.checks.remove(&ticket) else {
             return self.replicas.on_loaded(cx, hosted, ticket, result);
         };
         let Some(request) = request else { return };
         let command = match result {
-            Ok(PreparedComponent { name, capabilities, .. }) if !deploys => {
+            Ok(PreparedComponent { name, capabilities, .. }) if action == Action::Describe => {
                 let checked = CheckedComponent::new(name, capabilities);
                 return cx.reply(request, Reply::CheckedComponent(checked));
             }
-            Err(PreparationError::Denied(reason)) if !deploys => {
+            Err(PreparationError::Denied(reason)) if action == Action::Describe => {
                 return cx.reject(request, RequestError::Denied(reason));
             }
+            Ok(_) if action == Action::RollBack => DeploymentCommand::RollBack(id, Some(digest)),
             Ok(PreparedComponent { origin, name: plugin, sources, .. }) => {
                 let from_source = !sources.is_empty();
                 DeploymentCommand::Deploy(Box::new(NewDeployment {

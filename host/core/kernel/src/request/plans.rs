@@ -157,6 +157,7 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
                 DeploymentRequest::Deploy(..)
                 | DeploymentRequest::Check(..)
                 | DeploymentRequest::Scale(..)
+                | DeploymentRequest::RollBack(_)
                 | DeploymentRequest::Undeploy(_)
                 | DeploymentRequest::ReportVersions(_)
                 | DeploymentRequest::Report(..) => deliver(request).at(Target::SYSTEM),

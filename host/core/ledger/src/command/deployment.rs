@@ -74,4 +74,7 @@ pub enum DeploymentCommand {
     SetVersions(ReplicaVersions),
     /// Drops earlier versions, unless the deployment has changed. Requires feature level 27.
     Free(UnusedVersions),
+    /// Restores the previous component, if it is still the one that the leader has checked.
+    /// Requires feature level 28.
+    RollBack(DeploymentName, Option<Digest>),
 }

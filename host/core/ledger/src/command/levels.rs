@@ -47,11 +47,12 @@ pub(super) fn cluster_level(command: &ClusterCommand) -> u32 {
 }
 
 pub(super) fn deployment_level(command: &DeploymentCommand) -> u32 {
-    use DeploymentCommand::{Deny, Deploy, Free, Place, Report, Scale, SetVersions, Undeploy};
+    use DeploymentCommand::*;
     match command {
         Deploy(new) if new.from_source => FEATURE_LEVEL_SOURCE,
         Deploy(new) => spec_level(&new.spec),
         SetVersions(report) if report.checks_replay() => FEATURE_LEVEL_SAFE_RUNS,
+        RollBack(..) => FEATURE_LEVEL_SAFE_RUNS,
         SetVersions(_) | Free(_) => FEATURE_LEVEL_SOURCE,
         Deny(..) | Scale(..) | Undeploy(_) | Report(..) | Place(_) => FEATURE_LEVEL_WORKERS,
     }

@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 use imbl::OrdMap;
 
 use quorate_types::Digest;
+use quorate_types::plugin::AGENT_SLOT_PREFIX;
 
 use crate::kv::blob_refs::added_keys;
 use crate::ledger::Ledger;
@@ -68,10 +69,10 @@ impl Ledger {
         self.mention_counts().into_iter().flat_map(OrdMap::keys).copied()
     }
 
-    /// The blobs whose content can mention attachments: large values, packs, and the blobs of keys.
-    /// A blob may be listed more than once.
+    /// The blobs whose content can mention attachments: large values, packs, the blobs of keys, and
+    /// the components of agents. A blob may be listed more than once.
     pub fn containers(&self) -> impl Iterator<Item = Digest> {
-        self.container_maps().flat_map(OrdMap::keys).copied()
+        self.container_maps().flat_map(OrdMap::keys).copied().chain(self.agent_components())
     }
 
     pub(crate) const fn mention_counts(&self) -> [&OrdMap<Digest, u64>; 3] {
@@ -126,26 +127,46 @@ impl Ledger {
         maps.flat_map(|(after, before)| added_keys(after, before))
     }
 
-    /// The components that are active, in a rollout, kept for rollback, released or deployed, and
-    /// the mounts of deployments.
+    /// The components that may be a worker's manifest, whose attachments are its layers. A blob may
+    /// be listed more than once.
+    pub fn agent_components(&self) -> impl Iterator<Item = Digest> {
+        let in_slots =
+            self.slot_components().filter(|(slot, _)| slot.starts_with(AGENT_SLOT_PREFIX));
+        in_slots.map(|(_slot, digest)| digest).chain(self.held_components())
+    }
+
+    /// The components of slots, releases and deployments, and the mounts of deployments.
     fn plugin_blobs(&self) -> impl Iterator<Item = Digest> {
+        let deployments = self.system.tables().deployments.iter();
+        let mounts = deployments.flat_map(|it| it.spec.mounts.values().map(|mount| mount.digest));
+
+        let in_slots = self.slot_components().map(|(_slot, digest)| digest);
+        in_slots.chain(self.held_components()).chain(mounts)
+    }
+
+    /// The components that are active, in a rollout or kept for rollback, each with its slot.
+    fn slot_components(&self) -> impl Iterator<Item = (&str, Digest)> {
         let rollouts = self.system.slots().rollouts().values().flat_map(|history| {
             let offered = history.rollout.as_ref().map(|rollout| rollout.policy.digest);
-            offered.into_iter().chain(history.before.as_ref().map(|before| before.digest))
+            let before = history.before.as_ref().map(|before| before.digest);
+            offered.into_iter().chain(before).map(|digest| (history.slot.as_str(), digest))
         });
-        let now = self.system.slots().policies().values().map(|policy| policy.digest);
-        let deployed = self.system.tables().deployments.iter().flat_map(|deployment| {
-            deployment
-                .previous
-                .map(|(digest, _version)| digest)
-                .into_iter()
-                .chain([deployment.digest])
-                .chain(deployment.kept.iter().copied())
-                .chain(deployment.spec.mounts.values().map(|mount| mount.digest))
-        });
-        let held =
-            self.system.tables().registry.releases().map(|release| release.digest).chain(deployed);
+        let active = self.system.slots().policies().values();
+
         // The native default has no component.
-        now.chain(rollouts).chain(held).filter(|digest| *digest != Digest::default())
+        let all = active.map(|policy| (policy.slot.as_str(), policy.digest)).chain(rollouts);
+        all.filter(|(_slot, digest)| *digest != Digest::default())
+    }
+
+    /// The components that are released or deployed, with the previous and the kept versions.
+    fn held_components(&self) -> impl Iterator<Item = Digest> {
+        let tables = self.system.tables();
+        let deployed = tables.deployments.iter().flat_map(|deployment| {
+            let previous = deployment.previous.map(|(digest, _version)| digest);
+            previous.into_iter().chain([deployment.digest]).chain(deployment.kept.iter().copied())
+        });
+
+        let all = tables.registry.releases().map(|release| release.digest).chain(deployed);
+        all.filter(|digest| *digest != Digest::default())
     }
 }

@@ -219,6 +219,9 @@ impl System {
             DeploymentCommand::Scale(id, replicas) => {
                 deployments.scale(index, &id, replicas, hosts)?
             }
+            DeploymentCommand::RollBack(id, checked) => {
+                deployments.roll_back_one(cx, &id, checked, council, hosts)?
+            }
             DeploymentCommand::Undeploy(id) => deployments.undeploy(index, &id, hosts)?,
             DeploymentCommand::Report(id, report) => deployments.record_report(&id, report, hosts),
             DeploymentCommand::SetVersions(report) => {

@@ -185,6 +185,7 @@ fn describe_deployment(command: &DeploymentCommand) -> Option<(&'static str, Str
         DeploymentCommand::Scale(id, replicas) => {
             ("scale agent", format!("{} to {replicas}", subject(id)))
         }
+        DeploymentCommand::RollBack(id, _checked) => ("roll back agent", subject(id)),
         DeploymentCommand::Undeploy(id) => ("undeploy agent", subject(id)),
         DeploymentCommand::Report(..)
         | DeploymentCommand::Place(_)

@@ -31,6 +31,7 @@ use super::records::{Agent, Deployment, Policy, Replica};
 use super::secrets::Secrets;
 use super::table::{Item, Stored, Table};
 use crate::command::{NewDeployment, Placement, RetireAgent, UnusedVersions};
+use crate::feature_level::FEATURE_LEVEL_SAFE_RUNS;
 use crate::limits::check_name;
 use crate::stores::{Store, Usage};
 
@@ -46,6 +47,18 @@ const REPORT_BYTES_MAX: usize = 512;
 
 const fn fixed_count(replicas: Replicas) -> u32 {
     if let Replicas::Count(count) = replicas { count } else { 0 }
+}
+
+/// Checks that the council, if it has pinned the plugin's component, allows this one.
+fn check_pinned(
+    cx: &Ctx<'_>,
+    council: &Council,
+    plugin: &str,
+    digest: Digest,
+) -> Result<(), RequestError> {
+    let native = Policy::native(&agent_slot(plugin));
+    let policy = Policy { name: plugin.to_owned(), digest, epoch: PolicyEpoch(1), ..native };
+    council.check_pinned(&policy, cx.level)
 }
 
 /// Clears a deployment's variables, arguments and mounts, for a worker node that may not see them.
@@ -68,6 +81,12 @@ impl Deployment {
         }
         self.kept.retain(|kept| *kept != digest);
         self.digest = digest;
+    }
+
+    /// Returns to an earlier component. The withdrawn one is not kept, so its runs move.
+    fn restored(mut self, (digest, version): (Digest, Option<Version>), revision: Index) -> Self {
+        self.kept.retain(|kept| *kept != digest);
+        Self { digest, version, previous: None, revision, ..self }
     }
 
     /// The latest registration of a replica, live or retired, if it came from the replica's node.
@@ -162,6 +181,15 @@ impl Deployments {
         found.ok_or_else(|| RequestError::NotFound(format!("deployment {id}")))
     }
 
+    fn copy_of_deployed(&self, id: &DeploymentName) -> Result<Deployment, RequestError> {
+        let deployment = self.copy_of(id)?;
+        if deployment.undeployed {
+            let reason = format!("deployment {id} is being removed; deploy it again");
+            return Err(RequestError::Conflict(reason));
+        }
+        Ok(deployment)
+    }
+
     pub(crate) fn usage(&self) -> [Usage; 2] {
         let replicas: u32 = self.iter().map(|it| fixed_count(it.spec.replicas)).sum();
         [
@@ -244,10 +272,8 @@ impl Deployments {
         }
 
         // New settings for the component that already runs are no downgrade.
-        if before.is_none_or(|before| before.digest != digest) {
-            let native = Policy::native(&agent_slot(&plugin));
-            let policy = Policy { name: plugin, digest, epoch: PolicyEpoch(1), ..native };
-            council.check_pinned(&policy, cx.level)?;
+        if before.as_ref().is_none_or(|before| before.digest != digest) {
+            check_pinned(cx, council, &plugin, digest)?;
 
             deployment.version = origin.as_ref().map(|origin| origin.version);
             if let Some(origin) = origin {
@@ -255,7 +281,11 @@ impl Deployments {
                 registry.remember_newest(origin)?;
             }
             deployment.digest = digest;
-            deployment.previous = None;
+
+            // The record does not say whether its previous component is a source.
+            let previous = before.filter(|it| it.from_source == from_source && !it.undeployed);
+            let previous = previous.filter(|_it| cx.level >= FEATURE_LEVEL_SAFE_RUNS);
+            deployment.previous = previous.map(|it| (it.digest, it.version));
         }
 
         let deployment = Deployment { revision: index, spec, undeployed: false, ..deployment };
@@ -270,16 +300,36 @@ impl Deployments {
         replicas: Replicas,
         hosts: Hosts<'_>,
     ) -> Result<(), RequestError> {
-        let mut deployment = self.copy_of(id)?;
-        if deployment.undeployed {
-            let reason = format!("deployment {id} is being removed; deploy it again");
-            return Err(RequestError::Conflict(reason));
-        }
+        let mut deployment = self.copy_of_deployed(id)?;
         deployment.spec.replicas = replicas;
         check_deployment(id, &deployment.spec)?;
         self.check_capacity(id, replicas)?;
 
         self.store(index, deployment, hosts);
+        Ok(())
+    }
+
+    pub(super) fn roll_back_one(
+        &mut self,
+        cx: &Ctx<'_>,
+        id: &DeploymentName,
+        checked: Option<Digest>,
+        council: &Council,
+        hosts: Hosts<'_>,
+    ) -> Result<(), RequestError> {
+        let deployment = self.copy_of_deployed(id)?;
+        let Some(previous @ (digest, _version)) = deployment.previous else {
+            return Err(RequestError::Conflict(format!(
+                "deployment {id} has no previous version; deploy the version that you want"
+            )));
+        };
+        if checked != Some(digest) {
+            let reason = format!("deployment {id} has changed meanwhile; check it, and try again");
+            return Err(RequestError::Conflict(reason));
+        }
+        check_pinned(cx, council, &deployment.plugin, digest)?;
+
+        self.store(cx.at.index, deployment.restored(previous, cx.at.index), hosts);
         Ok(())
     }
 
@@ -381,7 +431,7 @@ impl Deployments {
     }
 
     /// Returns the deployments that run a withdrawn component to their previous one, or else to
-    /// the component that the slot gets back. The withdrawn one is not kept, so its runs move.
+    /// the component that the slot gets back.
     pub(super) fn roll_back(
         &mut self,
         revision: Index,
@@ -390,11 +440,9 @@ impl Deployments {
         hosts: Hosts<'_>,
     ) {
         let restored = (to != Digest::default()).then_some((to, None));
-        for mut old in self.in_slot(&withdrawn.slot, |other| other == withdrawn.digest) {
-            let Some((digest, version)) = old.previous.or(restored) else { continue };
-            old.kept.retain(|kept| *kept != digest);
-            let deployment = Deployment { digest, version, previous: None, revision, ..old };
-            self.store(revision, deployment, hosts);
+        for old in self.in_slot(&withdrawn.slot, |other| other == withdrawn.digest) {
+            let Some(previous) = old.previous.or(restored) else { continue };
+            self.store(revision, old.restored(previous, revision), hosts);
         }
     }
 

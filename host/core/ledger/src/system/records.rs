@@ -356,7 +356,7 @@ pub struct Deployment {
     pub digest: Digest,
     /// The component's version, if a trusted publisher signed it.
     pub version: Option<Version>,
-    /// The component that a rollback of the plugin restores.
+    /// The component that a rollback restores.
     pub previous: Option<(Digest, Option<Version>)>,
     /// The placement and the settings.
     pub spec: DeploymentSpec,

@@ -173,6 +173,7 @@ fn system_commands() -> Samples<SystemCommand> {
         "deny" => Deny(id(), "why".into()),
         "scale" => Scale(id(), replicas),
         "undeploy" => Undeploy(id()),
+        "roll-back" => RollBack(id(), Some(DIGEST)),
         "report" => Report(id(), node_report()),
         "place" => Place(vec![crate::Placement {
             id: id(), base: quorate_types::Index(9), remove: vec![1], stop: vec![2], add: vec![NODE],

@@ -29,6 +29,8 @@ const UNPRUNED_MAX: usize = 1 << 18;
 #[derive(Clone, Debug)]
 pub struct AttachmentIndex {
     views: Views,
+    /// The state's containers that are components, which no map of the state lists.
+    components: Arc<BTreeSet<Digest>>,
     unread: OrdSet<Digest>,
     /// The mentions of each container that has any.
     by_container: OrdMap<Digest, Arc<[Digest]>>,
@@ -43,8 +45,9 @@ pub struct AttachmentIndex {
     exact: Arc<BTreeSet<Digest>>,
 }
 
-fn has_container(views: &Views, blob: &Digest) -> bool {
-    views.ledgers().flat_map(|ledger| ledger.container_maps()).any(|map| map.contains_key(blob))
+fn has_container(views: &Views, components: &BTreeSet<Digest>, blob: &Digest) -> bool {
+    let mut maps = views.ledgers().flat_map(|ledger| ledger.container_maps());
+    components.contains(blob) || maps.any(|map| map.contains_key(blob))
 }
 
 impl Views {
@@ -60,6 +63,7 @@ impl AttachmentIndex {
     pub fn new(layout: ShardLayout) -> Self {
         Self {
             views: Views::new(layout),
+            components: Arc::default(),
             unread: OrdSet::new(),
             by_container: OrdMap::new(),
             counts: OrdMap::new(),
@@ -76,19 +80,22 @@ impl AttachmentIndex {
         &self.views
     }
 
-    /// Moves to another state. The cost depends on the changes.
+    /// Moves to another state. The cost depends on the changes, and on the number of components.
     pub fn follow(&mut self, views: &Views) {
         assert!(self.views.layout() == views.layout(), "the state has other groups");
         let earlier = std::mem::replace(&mut self.views, views.clone());
+        let components = Arc::new(BTreeSet::from_iter(views.system().agent_components()));
+        let old_components = std::mem::replace(&mut self.components, Arc::clone(&components));
 
         let old_maps = earlier.ledgers().flat_map(|ledger| ledger.container_maps());
         let new_maps = views.ledgers().flat_map(|ledger| ledger.container_maps());
-        for container in old_maps.zip(new_maps).flat_map(|(old, new)| changed_keys(old, new)) {
-            if !has_container(views, &container) {
+        let changed = old_maps.zip(new_maps).flat_map(|(old, new)| changed_keys(old, new));
+        for container in changed.chain(components.symmetric_difference(&old_components).copied()) {
+            if !has_container(views, &components, &container) {
                 self.unread.remove(&container);
                 self.pruned.remove(&container);
                 self.forget(&container);
-            } else if !has_container(&earlier, &container) {
+            } else if !has_container(&earlier, &old_components, &container) {
                 self.unread.insert(container);
             }
         }

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::id::NodeId;
+use crate::id::{NodeId, TaskId};
 use crate::time::Time;
 
 /// The most lines that a node keeps for one agent or deployment, and that one read returns.
@@ -20,6 +20,9 @@ pub struct LogQuery {
     pub after: Time,
     /// Only this many of the latest lines.
     pub limit: u32,
+    /// Selects the lines of this task, from all agents of the namespace. `name` is then empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<TaskId>,
 }
 
 /// A line that an agent wrote, or that its node wrote about its crash.
@@ -31,13 +34,16 @@ pub struct LogLine {
     pub node: NodeId,
     /// The agent's name.
     pub agent: String,
+    /// The task whose handler wrote the line.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<TaskId>,
     /// `debug`, `info`, `warn` or `error`.
     pub level: String,
     /// The text.
     pub text: String,
 }
 
-/// The lines that the nodes hold for an agent or a deployment.
+/// The lines that the nodes hold for an agent, a deployment or a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AgentLogs {
     /// The lines, oldest first.

@@ -266,6 +266,8 @@ pub enum DeploymentRequest {
     KeptVersions(DeploymentName),
     /// Checks a component as for `Deploy`, and changes nothing.
     Check(DeploymentName, Digest, Box<DeploymentSpec>),
+    /// Restores the component that a deployment had before its current one.
+    RollBack(DeploymentName),
 }
 
 /// The progress of a deployment or of one replica.

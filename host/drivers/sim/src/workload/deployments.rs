@@ -1,5 +1,5 @@
 //! The deployment workload. One deployment always has replicas, which form a swarm and get tasks
-//! and calls. An operator scales it, and deploys, changes and removes a second one.
+//! and calls. An operator scales it and rolls it back, and deploys, changes and removes a second one.
 
 use std::time::Duration;
 
@@ -39,7 +39,11 @@ pub(super) async fn run(api: Api, mut rng: Rng) {
             return;
         }
         match rng.below(8) {
-            0 => deploy(&api, &mut rng, STEADY).await,
+            0 => {
+                deploy(&api, &mut rng, STEADY).await
+                    && rng.bernoulli(500_000)
+                    && change(&api, &mut rng, DeploymentRequest::RollBack(id(STEADY))).await
+            }
             1..4 => {
                 let request = DeploymentRequest::Scale(id(STEADY), replicas(&mut rng, 1));
                 change(&api, &mut rng, request).await
@@ -78,6 +82,8 @@ async fn deploy(api: &Api, rng: &mut Rng, name: &str) -> bool {
 
 async fn change(api: &Api, rng: &mut Rng, change: DeploymentRequest) -> bool {
     let may_be_absent = matches!(change, DeploymentRequest::Undeploy(_));
+    // There may be no previous version, or the cluster may still be at the previous feature level.
+    let may_conflict = matches!(change, DeploymentRequest::RollBack(_));
     let request = Request::Deployment(change.clone());
     match api.request_with_timeout(rng, "change a deployment", request, TIMEOUT_MS).await {
         Some(Ok(Reply::Done)) => {
@@ -85,6 +91,7 @@ async fn change(api: &Api, rng: &mut Rng, change: DeploymentRequest) -> bool {
             return true;
         }
         Some(Err(RequestError::NotFound(_))) if may_be_absent => {}
+        Some(Err(RequestError::Conflict(_))) if may_conflict => {}
         Some(Err(
             RequestError::Unavailable(_)
             | RequestError::Timeout(_)

@@ -528,6 +528,7 @@ fn requests() -> Samples<Request> {
         "deploy" => Deployment(DeploymentRequest::Deploy(deployment_name(), DIGEST, Box::new(deployment_spec()))),
         "scale" => Deployment(DeploymentRequest::Scale(deployment_name(), Replicas::EveryNode)),
         "undeploy" => Deployment(DeploymentRequest::Undeploy(deployment_name())),
+        "deployment-roll-back" => Deployment(DeploymentRequest::RollBack(deployment_name())),
         "deployment-report" => Deployment(DeploymentRequest::Report(deployment_name(), node_report())),
         "deployment-versions" => Deployment(DeploymentRequest::ReportVersions(replica_versions())),
         "deployment-kept" => Deployment(DeploymentRequest::KeptVersions(deployment_name())),
@@ -546,6 +547,7 @@ fn requests() -> Samples<Request> {
         "session" => Session(SessionRequest::Get(session_id(), Consistency::Stale)),
         "workflow" => Workflow(WorkflowRequest::Fields(Vec::new())),
         "agent-logs" => Deployment(DeploymentRequest::Logs(NODE, log_query())),
+        "task-logs" => Deployment(DeploymentRequest::Logs(NODE, task_log_query())),
         "reserve-chosen" => ReserveChosen(NewVoters { group: GROUP, voters: [NODE].into() }),
     );
     let voters = || NewVoters { group: GROUP, voters: [NODE].into() };
@@ -897,6 +899,7 @@ fn replies() -> Samples<Reply> {
         "secrets" => Secrets(secrets()),
         "secret-values" => SecretValues([("API_KEY".into(), secret_value())].into()),
         "agent-logs" => AgentLogs(vec![log_line()]),
+        "task-logs" => AgentLogs(vec![task_log_line()]),
         "kept-versions" => KeptVersions(vec![quorate_types::deployment::KeptVersion::new(DIGEST, 2)]),
         "checked-component" => CheckedComponent(quorate_types::deployment::CheckedComponent::new(
             "crier".into(), vec!["cry".to_owned()].into(),

@@ -4,6 +4,7 @@ use quorate_signing::council::{Certificate, Signed, Signer, Statement, Step};
 use quorate_signing::decision::{Batch, Decision};
 use quorate_signing::members::{Change, Genesis, Members, Reconfiguration};
 use quorate_types::council::{ApplyDecision, PolicyPin};
+use quorate_types::deployment::{DeploymentName, DeploymentSpec};
 use quorate_types::kv::Value;
 use quorate_types::plugin::RegistryChange;
 use quorate_types::rollout::{Plan, Stage};
@@ -13,7 +14,8 @@ use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
 use crate::generation_reset::GenerationReset;
 use crate::tests::fixture::{World, member, policy};
 use crate::{
-    Activate, Advance, Ledger, Offer, Outcome, Revert, SLOT_BALANCER, SLOT_FAILURE, SystemCommand,
+    Activate, Advance, DeploymentCommand, Ledger, NewDeployment, Offer, Outcome, Revert,
+    SLOT_BALANCER, SLOT_FAILURE, SystemCommand,
 };
 
 const OPERATOR: u8 = 101;
@@ -167,6 +169,31 @@ fn rollback_cannot_restore_disallowed_policy() {
     assert!(is_denied(&fixture.revert(false)), "by command");
     assert_eq!(fixture.revert(true), Outcome::Done, "automatic rollback is allowed");
     assert_eq!(fixture.in_slot(), "default");
+}
+
+#[test]
+fn rollback_cannot_restore_disallowed_agent() {
+    let mut fixture = Fixture::open();
+    let id = DeploymentName::new("default", "crier");
+    let [old, pinned] = ["old", "pinned"].map(|name| policy(name).digest);
+    for digest in [old, pinned] {
+        let new = NewDeployment {
+            id: id.clone(),
+            plugin: "crier".to_owned(),
+            digest,
+            origin: None,
+            spec: DeploymentSpec::default(),
+            from_source: false,
+        };
+        fixture.world.apply(SystemCommand::Deployment(DeploymentCommand::Deploy(Box::new(new))));
+    }
+
+    let slot = "agent:crier".to_owned();
+    let pin = PolicyPin { slot, component: Some(pinned), config: String::new() };
+    fixture.decide(&Change::Pin(pin));
+
+    let rollback = SystemCommand::Deployment(DeploymentCommand::RollBack(id, Some(old)));
+    assert!(is_denied(&fixture.world.outcome(rollback)));
 }
 
 #[test]

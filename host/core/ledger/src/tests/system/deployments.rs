@@ -352,12 +352,52 @@ fn apply_and_rollback_change_the_component_of_deployments() {
     assert_eq!(world.replica_nodes(), [1]);
 }
 
+fn source(version: u32) -> SystemCommand {
+    deploy(NewDeployment { digest: digest(version), from_source: true, ..new(count(1)) })
+}
+
+fn roll_back(checked: u32) -> SystemCommand {
+    SystemCommand::Deployment(DeploymentCommand::RollBack(id(), Some(digest(checked))))
+}
+
+#[test]
+fn rollback_restores_the_previous_source_once_and_keeps_nothing_of_the_withdrawn_one() {
+    let mut world = cluster();
+    let record = |world: &World| world.ledger.deployment(&id()).expect("a deployment").clone();
+    for version in [1, 2, 3, 3] {
+        world.apply(source(version));
+    }
+
+    let revision = record(&world).revision;
+    let unused = UnusedVersions { id: id(), revision, digests: vec![digest(2)] };
+    world.apply(SystemCommand::Deployment(DeploymentCommand::Free(unused)));
+    assert!(world.ledger.needs_blob(&digest(2)), "no run needs it, but a rollback does");
+
+    let refusal = world.refusal(roll_back(1)).to_string();
+    assert!(refusal.contains("has changed meanwhile"), "{refusal}");
+    assert_eq!(world.outcome(roll_back(2)), Outcome::Done);
+    assert_eq!(record(&world).digest, digest(2));
+    assert_eq!(record(&world).kept, [digest(1)]);
+    assert!(!world.ledger.refers_to(&digest(3)));
+
+    let refusal = world.refusal(roll_back(1)).to_string();
+    assert!(refusal.contains("has no previous version"), "{refusal}");
+
+    world.apply(deploy(new(count(1))));
+    assert_eq!(record(&world).previous, None, "a component has replaced a source");
+}
+
+#[test]
+fn deploy_records_no_previous_version_at_level_27() {
+    let mut world = World::at_level(27);
+    world.apply(source(1));
+    world.apply(source(2));
+    assert_eq!(world.ledger.deployment(&id()).expect("a deployment").previous, None);
+}
+
 #[test]
 fn deployment_from_source_keeps_a_limited_number_of_versions() {
     let mut world = cluster();
-    let source = |version| {
-        deploy(NewDeployment { digest: digest(version), from_source: true, ..new(count(1)) })
-    };
     let record = |world: &World| world.ledger.deployment(&id()).expect("a deployment").clone();
     let free = |revision, version| {
         let unused = UnusedVersions { id: id(), revision, digests: vec![digest(version)] };

@@ -263,6 +263,7 @@ impl Check<'_> {
             | Request::Quota(QuotaRequest::Change(_) | QuotaRequest::ChangeIn(..))
             | Request::SetLiveness(_) | Request::Promote(Promote::Standby(_), _) | Request::AuditDenial { .. }
             | Request::Deployment(DeploymentRequest::Deploy(..) | DeploymentRequest::Check(..) | DeploymentRequest::Scale(..) | DeploymentRequest::Undeploy(_))
+            | Request::Deployment(DeploymentRequest::RollBack(_))
             | Request::Secret(SecretRequest::Encrypt(..) | SecretRequest::Set(..) | SecretRequest::Remove(_))
             | Request::Secret(SecretRequest::Rotate(_) | SecretRequest::Reencrypt)
             | Request::ApplyPolicy { .. } | Request::ControlRollout { .. } | Request::PreparePolicy { .. }

@@ -226,6 +226,8 @@ impl Request {
             Self::Deployment(
                 DeploymentRequest::Deploy(..) | DeploymentRequest::Scale(..) | DeploymentRequest::Undeploy(_),
             ) => op("this deployment", OPERATOR, AUDITED, Command),
+            Self::Deployment(DeploymentRequest::RollBack(_)) =>
+                op("rolling back a deployment", OPERATOR, AUDITED, Command).needs(FEATURE_LEVEL_SAFE_RUNS, true),
             Self::ChangeSwarm(_) => op("a swarm", WORKER, UNAUDITED, Command),
             Self::Swarm(SwarmRequest::Send(_), _) =>
                 op("a broadcast or a direct call", WORKER, UNAUDITED, Other),
