@@ -2,10 +2,9 @@
 
 import json
 import os
-import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
 
@@ -15,10 +14,13 @@ def compile_cache() -> Path:
 
 
 @contextmanager
-def one_node(quorate: str, home: Path, hosts: list[str]) -> Iterator[tuple[str, str]]:
+def one_node(
+    quorate: str, home: Path, hosts: list[str], cache: Path | None = None
+) -> Iterator[tuple[str, str]]:
     """Yields the URL and the token of the cluster in `home`, whose agents may reach `hosts`."""
     env = {name: it for name, it in os.environ.items() if not name.startswith("QUORATE_")}
     env |= dict.fromkeys(["HOME", "XDG_STATE_HOME", "XDG_CONFIG_HOME"], str(home))
+    env["QUORATE_PLUGINS_CACHE_DIR"] = str(cache or home / "compiled")
     line = [quorate, "dev", "--nodes", "1", "--data", str(home / "data"), "--output", "json"]
     line += [f"--http={host}" for host in hosts]
     with subprocess.Popen(line, env=env, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as node:
@@ -30,15 +32,8 @@ def one_node(quorate: str, home: Path, hosts: list[str]) -> Iterator[tuple[str, 
             node.terminate()
 
 
-@contextmanager
-def hosting_node(quorate: str, home: Path, hosts: list[str]) -> Iterator[tuple[str, str]]:
+def hosting_node(
+    quorate: str, home: Path, hosts: list[str]
+) -> AbstractContextManager[tuple[str, str]]:
     """Like `one_node`, with the `compile_cache`."""
-    # `quorate dev` takes only an empty folder, or one that it has filled.
-    with one_node(quorate, home, hosts):
-        pass
-    shutil.rmtree(home / "data/compiled", ignore_errors=True)
-    compile_cache().mkdir(mode=0o700, parents=True, exist_ok=True)
-    (home / "data/compiled").symlink_to(compile_cache())
-
-    with one_node(quorate, home, hosts) as node:
-        yield node
+    return one_node(quorate, home, hosts, compile_cache())

@@ -27,12 +27,14 @@ def is_served(url):
 class Helper(unittest.TestCase):
     def setUp(self):
         self.home = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.cache = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.enterContext(mock.patch.object(tempfile, "tempdir", str(self.home)))
 
     def test_failed_block_leaves_nothing_behind(self):
         user = dict.fromkeys(["HOME", "XDG_STATE_HOME", "XDG_CONFIG_HOME"], str(self.home))
         user |= {"QUORATE_CONTEXT": str(self.home / "context.json"), "QUORATE_BIN": BINARY}
         user |= {"QUORATE_NAMESPACE": "other", "QUORATE_TOKEN": "wrong", "QUORATE_OUTPUT": "table"}
+        user["XDG_CACHE_HOME"] = str(self.cache)
         self.enterContext(mock.patch.dict(os.environ, user))
         with self.assertRaises(ZeroDivisionError), LocalCluster(timeout=WAIT) as cluster:
             client, worker = cluster.client(timeout=WAIT), cluster.worker()
@@ -51,6 +53,23 @@ class Helper(unittest.TestCase):
         self.assertFalse(is_served(cluster.url))
         self.assertEqual(list(self.home.iterdir()), [])
         self.assertRaisesRegex(QuorateError, "not running", cluster.client)
+
+    def test_deploy_passes_its_settings_and_raises_the_message_of_the_cli(self):
+        with LocalCluster(BINARY, timeout=WAIT) as cluster:
+            client = cluster.client(timeout=WAIT)
+            settings = {"env": {"A": "b=c"}, "secrets": {"KEY": "k"}, "http": ["127.0.0.1:9"]}
+            cluster.deploy("dev-echo", name="parrot", flags=["-c", "parrot"], **settings)
+            self.assertEqual(client.call("parrot", "a").text, "a")
+
+            spec = client.request("GET", "/v1/deployments/parrot")["spec"]
+            self.assertEqual(
+                [spec["env"], spec["secrets"], spec["http"]],
+                [{"A": "b=c"}, ["KEY"], ["127.0.0.1:9"]],
+            )
+
+            self.assertRaisesRegex(QuorateError, "absent.py", cluster.deploy, "absent.py")
+            with self.assertRaisesRegex(QuorateError, "`http` must be a list"):
+                cluster.deploy("dev-echo", http="example.org")
 
     def test_cluster_stops_when_the_tests_are_killed(self):
         script = f"""

@@ -1,12 +1,13 @@
 /** A real cluster for an application's tests. Import it from `quorate/testing`. */
 
-import { spawn } from "node:child_process";
+import { execFile, spawn } from "node:child_process";
 import { mkdtemp, rm } from "node:fs/promises";
 import { createRequire } from "node:module";
 import type { Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
+import { fileURLToPath } from "node:url";
 
 import { duration, noOtherOptions, timeLimit } from "./checks.js";
 import { Client } from "./client.js";
@@ -26,11 +27,31 @@ const LOG_CHARS_MAX = 4_096;
 // The time that running handlers get to end or suspend, before each timer is skipped.
 const SKIP_TIMEOUT_MS = 60_000;
 const REGISTRATION_POLL_MS = 10;
+const DEPLOY_TIMEOUT_MS = 15 * 60_000;
+// The CLI's own time limit. That of `deploy`, which also covers the build, ends the command sooner.
+const COMMAND_TIMEOUT = "1h";
+const TIMER_MS_MAX = 2 ** 31 - 1;
 
 export interface LocalClusterOptions {
   /** The `quorate` program. The default is `QUORATE_BIN`, the `quorate-cli` package or the PATH. */
   binary?: string;
   /** The time that the cluster gets to start. The default is a minute. */
+  timeoutMs?: number;
+}
+
+export interface DeployOptions {
+  /** The deployment's name. The default is the file's name without its extension. */
+  name?: string;
+  namespace?: string;
+  /** The worker's variables. */
+  env?: Record<string, string>;
+  /** The worker's secrets, with their values. */
+  secrets?: Record<string, string>;
+  /** The hosts that the worker may reach, such as a mock server's `127.0.0.1:8123`. */
+  http?: string[];
+  /** Further arguments of `quorate agent deploy`. */
+  flags?: string[];
+  /** The time that the deploy gets. The default is 15 minutes. */
   timeoutMs?: number;
 }
 
@@ -102,6 +123,31 @@ export class LocalCluster {
   }
 
   /**
+   * Runs a worker's source file in the sandbox, and resolves once the worker serves. Rejects with
+   * the message of `quorate agent deploy` if that fails. Deploying a name again replaces its source
+   * and all its settings.
+   */
+  async deploy(source: string | URL, options: DeployOptions = {}): Promise<void> {
+    const { name, namespace = "default", env, secrets, http, flags, timeoutMs, ...rest } = options;
+    noOtherOptions("deploy", rest);
+    const limitMs = timeLimit("timeoutMs", timeoutMs) ?? DEPLOY_TIMEOUT_MS;
+
+    const args = ["agent", "deploy", "--replace", ...strings("flags", flags)];
+    args.push(...strings("http", http).map((host) => `--http=${host}`));
+    args.push(...Object.entries(env ?? {}).map(([key, value]) => `--env=${key}=${value}`));
+    if (name !== undefined) args.push(`--name=${name}`);
+
+    for (const [secret, value] of Object.entries(secrets ?? {})) {
+      await this.#runCli(["secret", "set", "--", secret], namespace, limitMs, value);
+      args.push(`--secret=${secret}`);
+    }
+
+    const file = source instanceof URL ? fileURLToPath(source) : source;
+    const warnings = await this.#runCli([...args, "--", file], namespace, limitMs);
+    process.stderr.write(warnings);
+  }
+
+  /**
    * Lets `ms` pass at once for workflows' sleeps, signal timeouts and retries. The timers fire in
    * order, each once no task is running or could start, and this resolves once that is so again.
    */
@@ -134,10 +180,51 @@ export class LocalCluster {
     })());
   }
 
+  /** Runs a command in the user's directory and home, and returns its standard error. */
+  #runCli(args: string[], namespace: string, limitMs: number, input = ""): Promise<string> {
+    this.#settings();
+    const env = {
+      ...this.#process.env,
+      QUORATE_URL: this.url,
+      QUORATE_TOKEN: this.token,
+      QUORATE_NAMESPACE: namespace,
+      // Unlike the flag, the variable does not make a deploy wait for a blocked replica.
+      QUORATE_TIMEOUT: COMMAND_TIMEOUT,
+    };
+    // To `execFile`, zero means no limit.
+    const timeout = Math.min(Math.max(Math.ceil(limitMs), 1), TIMER_MS_MAX);
+    const options = { env, timeout, maxBuffer: Infinity };
+
+    return new Promise((resolve, reject) => {
+      const child = execFile(this.#process.binary, args, options, (error, _stdout, stderr) => {
+        if (!error) {
+          resolve(stderr);
+        } else if (error.killed) {
+          const message = `the deploy has not finished in ${limitMs} ms\n${stderr}`;
+          reject(new TimedOutError(message.trim(), "timeout"));
+        } else {
+          reject(new QuorateError(stderr.trim() || error.message, "invalid"));
+        }
+      });
+      // A command that exits without reading its input reports its own error.
+      child.stdin?.on("error", () => {}).end(input);
+    });
+  }
+
   #settings(): ClientOptions {
     if (this.#stopped) throw new QuorateError("the cluster was stopped", "invalid");
     return { url: this.url, token: this.token, namespace: "default" };
   }
+}
+
+function strings(option: string, values: string[] = []): string[] {
+  if (Array.isArray(values)) return values;
+  throw new QuorateError(`\`${option}\` must be an array of strings`, "invalid");
+}
+
+/** The node must not reach the user's cluster, trace collector or service manager. */
+function isInherited([name]: [string, unknown]): boolean {
+  return name === "QUORATE_PLUGINS_CACHE_DIR" || !/^(QUORATE|OTEL)_|^NOTIFY_SOCKET$/.test(name);
 }
 
 /** A package's programs are on the PATH only in npm's scripts. */
@@ -204,19 +291,20 @@ class GuardedProcess {
   log = "";
   /** Empty if the program has exited without printing one. */
   readonly firstLine: Promise<string>;
+  /** The variables of the cluster's commands. */
+  readonly env: Record<string, string | undefined>;
   readonly #child;
   readonly #closed: Promise<boolean>;
 
   constructor(
-    binary: string,
+    readonly binary: string,
     private readonly home: string,
   ) {
-    const isInherited = ([name]: [string, unknown]) =>
-      !/^(QUORATE|OTEL)_|^NOTIFY_SOCKET$/.test(name);
-    const env = {
+    this.env = {
       ...Object.fromEntries(Object.entries(process.env).filter(isInherited)),
       QUORATE_CONTEXT: join(home, "context.json"),
     };
+    const env = { ...this.env, QUORATE_PLUGINS_HTTP_ANY_HOST: "true" };
     const dev = [binary, "dev", "--nodes", "1", "--data", join(home, "data"), "--output", "json"];
     const child = spawn("/bin/sh", ["-c", GUARD, home, ...dev], { env, detached: true });
     this.#child = child;

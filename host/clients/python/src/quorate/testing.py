@@ -5,8 +5,10 @@ import os
 import select
 import shutil
 import subprocess
+import sys
 import tempfile
 import time
+from collections.abc import Iterable, Mapping
 from contextlib import ExitStack, suppress
 from importlib import metadata
 from pathlib import Path
@@ -37,6 +39,8 @@ exec "$@" </dev/null 3<&-
 """
 # Seconds that the cluster gets to stop its node.
 _STOP_WAIT = 30
+# The CLI's own time limit. That of `deploy`, which also covers the build, ends the command sooner.
+_COMMAND_TIMEOUT = "1h"
 
 
 class LocalCluster:
@@ -58,6 +62,8 @@ class LocalCluster:
         self.token = ""
         self._binary, self._timeout = binary, seconds("timeout", timeout)
         self._cleanup: ExitStack | None = None
+        self._program = ""
+        self._home = ""
 
     def __enter__(self) -> Self:
         if self._cleanup:
@@ -118,6 +124,39 @@ class LocalCluster:
             if not ended.done():
                 cleanup.push(stack.pop_all())
 
+    def deploy(
+        self,
+        source: str | os.PathLike[str],
+        *,
+        name: str | None = None,
+        namespace: str = "default",
+        env: Mapping[str, str] | None = None,
+        secrets: Mapping[str, str] | None = None,
+        http: Iterable[str] = (),
+        flags: Iterable[str] = (),
+        timeout: Duration = "15m",
+    ) -> None:
+        """Runs a worker's source file in the sandbox, and returns once the worker serves.
+
+        `env` and `secrets` map the worker's variables to their values. `http` lists the hosts that
+        it may reach, such as a mock server's `127.0.0.1:8123`. `flags` are further arguments of
+        `quorate agent deploy`, whose message is raised if it fails. Deploying a name again replaces
+        its source and all its settings.
+        """
+        limit = seconds("timeout", timeout)
+        arguments = ["agent", "deploy", "--replace", *_strings("flags", flags)]
+        arguments += [f"--http={host}" for host in _strings("http", http)]
+        arguments += [f"--env={variable}={value}" for variable, value in (env or {}).items()]
+        if name is not None:
+            arguments.append(f"--name={name}")
+
+        for secret, value in (secrets or {}).items():
+            self._run_cli(["secret", "set", "--", secret], namespace, limit, input=value)
+            arguments.append(f"--secret={secret}")
+
+        warnings = self._run_cli([*arguments, "--", os.fspath(source)], namespace, limit)
+        sys.stderr.write(warnings)
+
     def skip_time(self, duration: Duration, *, namespace: str = "default") -> None:
         """Lets `duration` pass at once for workflows' sleeps, signal timeouts and retries.
 
@@ -143,6 +182,37 @@ class LocalCluster:
         self._running()
         return {"url": self.url, "token": self.token, "namespace": "default"}
 
+    def _run_cli(self, arguments: list[str], namespace: str, limit: float, input: str = "") -> str:
+        """Runs a command in the user's directory and home, and returns its standard error."""
+        self._running()
+        env = _inherited_variables() | {
+            "QUORATE_CONTEXT": f"{self._home}/context.json",
+            "QUORATE_URL": self.url,
+            "QUORATE_TOKEN": self.token,
+            "QUORATE_NAMESPACE": namespace,
+            # Unlike the flag, the variable does not make a deploy wait for a blocked replica.
+            "QUORATE_TIMEOUT": _COMMAND_TIMEOUT,
+        }
+
+        try:
+            done = subprocess.run(
+                [self._program, *arguments],
+                env=env,
+                input=input.encode(),
+                capture_output=True,
+                timeout=max(min(limit, 86_400), 0),
+                check=False,
+            )
+        except subprocess.TimeoutExpired as expired:
+            printed = (expired.stderr or b"").decode(errors="replace")
+            message = f"the deploy has not finished in {limit:g} seconds\n{printed}"
+            raise TimedOutError(message.strip(), "timeout") from None
+
+        printed = done.stderr.decode(errors="replace")
+        if done.returncode != 0:
+            raise QuorateError(printed.strip(), "invalid")
+        return printed
+
     def _start(self, stack: ExitStack) -> None:
         wanted = os.fspath(self._binary or os.environ.get("QUORATE_BIN") or _default_binary())
         if not (binary := shutil.which(wanted)):
@@ -151,8 +221,14 @@ class LocalCluster:
         home = stack.enter_context(
             tempfile.TemporaryDirectory(prefix="quorate-", ignore_cleanup_errors=True)
         )
-        env = {name: it for name, it in os.environ.items() if _is_inherited(name)}
+        self._program = os.path.abspath(binary)
+        self._home = home
+
+        env = _inherited_variables()
         env["QUORATE_CONTEXT"] = f"{home}/context.json"
+        env["QUORATE_PLUGINS_HTTP_ANY_HOST"] = "true"
+        # The node keeps the user's compile cache, although it gets another home.
+        env["XDG_CACHE_HOME"] = env.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
         env |= dict.fromkeys(["HOME", "XDG_STATE_HOME", "XDG_CONFIG_HOME"], home)
         command = [binary, "dev", "--nodes", "1", "--data", f"{home}/data", "--output", "json"]
         log = Path(home, "log")
@@ -206,6 +282,18 @@ def _tail(log: Path) -> str:
     return "".join(f"\n{line}" for line in log.read_text(errors="replace").splitlines()[-20:])
 
 
+def _strings(option: str, values: Iterable[str]) -> list[str]:
+    if isinstance(values, str):
+        raise QuorateError(f"`{option}` must be a list of strings, such as [{values!r}]", "invalid")
+    return list(values)
+
+
+def _inherited_variables() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if _is_inherited(name)}
+
+
 def _is_inherited(variable: str) -> bool:
     """The node must not reach the user's cluster, trace collector or service manager."""
+    if variable == "QUORATE_PLUGINS_CACHE_DIR":
+        return True
     return not (variable.startswith(("QUORATE_", "OTEL_")) or variable == "NOTIFY_SOCKET")

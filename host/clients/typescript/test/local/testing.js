@@ -48,7 +48,7 @@ for (const [ending, end] of Object.entries({
     const context = join(home, "context.json");
     writeFileSync(context, "the user's");
     const env = { HOME: home, TMPDIR: home, XDG_STATE_HOME: home, QUORATE_CONTEXT: context };
-    const owner = start("cluster-owner.js", env);
+    const owner = start("cluster-owner.js", { ...env, XDG_CACHE_HOME: join(root, "cache") });
     const [url] = await once(createInterface(owner.stdout), "line");
     assert.ok(await isListening(url));
     assert.equal(readdirSync(home).length, 2);
@@ -59,6 +59,25 @@ for (const [ending, end] of Object.entries({
     assert.equal(await isListening(url), false);
   });
 }
+
+test("deploy passes its settings, and rejects with the message of the CLI", async () => {
+  const cluster = await LocalCluster.start(patient);
+  try {
+    const settings = { env: { A: "b=c" }, secrets: { KEY: "k" }, http: ["127.0.0.1:9"] };
+    await cluster.deploy("dev-echo", { name: "parrot", flags: ["-c", "parrot"], ...settings });
+    assert.equal((await cluster.client(patient).call("parrot", "a")).text, "a");
+
+    const headers = { authorization: `Bearer ${cluster.token}` };
+    const response = await fetch(`${cluster.url}/v1/deployments/parrot`, { headers });
+    const { spec } = await response.json();
+    assert.deepEqual([spec.env, spec.secrets, spec.http], [settings.env, ["KEY"], settings.http]);
+
+    await assert.rejects(cluster.deploy("absent.ts"), /absent\.ts/);
+    await assert.rejects(cluster.deploy("dev-echo", { http: "a" }), /`http` must be an array/);
+  } finally {
+    await cluster.stop();
+  }
+});
 
 test("a program that starts no cluster is reported", async () => {
   const script = (name, text) => {
