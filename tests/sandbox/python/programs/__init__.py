@@ -1,0 +1,1 @@
+"""The programs that run both in CPython and in the sandbox. See observe.py."""
