@@ -23,6 +23,7 @@ export default [
       "plugins/templates/js/agent/*",
       "tests/deployed/**/*.mjs",
       "tests/processes/**/*.{js,mjs}",
+      "tests/sandbox/**/*.js",
     ],
     languageOptions: { globals: require("globals").nodeBuiltin },
   },
