@@ -100,6 +100,15 @@ class Installation(unittest.TestCase):
     def add_to_path(self, folder: str) -> None:
         self.env["PATH"] += f":{self.home / folder}"
 
+    def install_wheels(self, *others: str) -> None:
+        self.output(sys.executable, "-m", "venv", ".venv")
+
+        # pip keeps the user's settings, with which it downloads the client's dependencies.
+        env = os.environ | {"PATH": self.env["PATH"], "PYTHONPATH": ""}
+        install = [".venv/bin/pip", "install", "--quiet", "--disable-pip-version-check"]
+        wheels = [*self.dist.glob("quorate_cli-*.whl"), *self.dist.glob("quorate-*-abi3-*.whl")]
+        subprocess.run([*install, *wheels, *others], cwd=self.home, env=env, check=True)
+
 
 class Tarball(Installation):
     def test_demo_passes(self) -> None:
@@ -113,13 +122,7 @@ class Tarball(Installation):
 class Wheels(Installation):
     def setUp(self) -> None:
         super().setUp()
-        self.output(sys.executable, "-m", "venv", ".venv")
-
-        # pip keeps the user's settings, with which it downloads the client's dependencies.
-        env = os.environ | {"PATH": self.env["PATH"], "PYTHONPATH": ""}
-        install = [".venv/bin/pip", "install", "--quiet", "--disable-pip-version-check"]
-        wheels = [*self.dist.glob("quorate_cli-*.whl"), *self.dist.glob("quorate-*-abi3-*.whl")]
-        subprocess.run([*install, *wheels], cwd=self.home, env=env, check=True)
+        self.install_wheels()
 
     def test_demo_passes(self) -> None:
         self.add_to_path(".venv/bin")
@@ -197,7 +200,11 @@ class NpmPackages(Installation):
         self.assertIn(missing.name, printed)
 
 
-if __name__ == "__main__":
+def main() -> None:
     Installation.dist = Path(sys.argv.pop(1)).resolve()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     unittest.main(verbosity=2)
+
+
+if __name__ == "__main__":
+    main()
