@@ -1,15 +1,16 @@
-"""Measures an edit's delay, a workflow's CPU time, and the memory of streaming turns, on one node."""
+"""Measures an edit's delay and size, a workflow's CPU time, and the memory of streaming turns."""
 
 import asyncio
 import json
 import os
+import shutil
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 
 from aiohttp import web
@@ -26,10 +27,15 @@ LANGUAGES = {
 EDITS = 5
 WORKFLOWS = 1000
 CLIENTS = 16
-# A node with the default `memory_mib` admits 164 Python instances.
-TURNS = 150
+TURNS = 1000
 TOKENS = 50
 TIMEOUT = 600
+# The manual's Pydantic AI chat gets this handler, so that a reply shows which edit is running.
+EDIT_HANDLER = """
+@worker.task("edit")
+async def edit(_job: Job) -> str:
+    return "edit-0"
+"""
 
 
 def cpu_seconds(pids: list[int]) -> float:
@@ -41,6 +47,16 @@ def memory_mib(pid: int) -> int:
     """The proportional set size, which counts a page once however many instances map it."""
     lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
     return next(int(line.split()[1]) for line in lines if line.startswith("Pss:")) // 1024
+
+
+def folder_bytes(folder: Path) -> int:
+    """The log's files are preallocated, so an edit adds its blobs to this, but not its entry."""
+    total = 0
+    for file in folder.rglob("*"):
+        # The node renames its temporary files.
+        with suppress(FileNotFoundError):
+            total += file.stat().st_size if file.is_file() else 0
+    return total
 
 
 class Model:
@@ -65,8 +81,11 @@ class Model:
 
 
 class Node:
-    def __init__(self, pid: int, env: dict[str, str], client: AsyncClient) -> None:
-        self.pid, self.env, self.client = pid, env, client
+    def __init__(self, pid: int, env: dict[str, str], client: AsyncClient, data: Path) -> None:
+        self.pid = pid
+        self.env = env
+        self.client = client
+        self.data = data
 
     async def quorate(self, *arguments: str) -> None:
         process = await asyncio.create_subprocess_exec(
@@ -75,16 +94,22 @@ class Node:
         if await process.wait():
             raise RuntimeError(f"quorate {' '.join(arguments)} failed")
 
-    async def edit_seconds(self, file: Path) -> float:
-        source, times = file.read_text(), []
+    async def edit_cells(self, file: Path) -> str:
+        """The medians of the time to an edit's first reply, and of the data directory's growth."""
+        source = file.read_text()
+        times = []
+        sizes = []
         for number in range(1, EDITS + 1):
+            size_before = folder_bytes(self.data)
             file.write_text(source.replace("edit-0", f"edit-{number}"))
             began = time.monotonic()
             await self.quorate("agent", "deploy", str(file))
-            reply = await self.client.call("edit", "")
+            reply = await self.client.call("edit", "", timeout=TIMEOUT)
             times.append(time.monotonic() - began)
+
             assert reply.text == f"edit-{number}", reply.text
-        return statistics.median(times)
+            sizes.append(folder_bytes(self.data) - size_before)
+        return f"{statistics.median(times):.1f} | {statistics.median(sizes) / 1000:,.1f}"
 
     async def workflow_ms(self, workers: list[int]) -> float:
         async def run(count: int) -> None:
@@ -120,17 +145,19 @@ def running(command: list[str], env: dict[str, str]) -> Iterator["subprocess.Pop
 
 
 @asynccontextmanager
-async def start_node(model_host: str) -> AsyncIterator[Node]:
+async def start_node(*flags: str) -> AsyncIterator[Node]:
     with tempfile.TemporaryDirectory() as state:
-        env = os.environ | {"XDG_STATE_HOME": state}
-        command = [QUORATE, "dev", "--nodes", "1", "--http", model_host, "--output", "jsonl"]
+        # The first deploy may have to wait for an interpreter to compile.
+        env = os.environ | {"XDG_STATE_HOME": state, "QUORATE_TIMEOUT": "30m"}
+        data = Path(state, "data")
+        command = [QUORATE, "dev", "--nodes", "1", "--data", str(data), "--output", "jsonl", *flags]
         with running(command, env) as dev:
             assert dev.stdout
             ready = json.loads(dev.stdout.readline())
             children = Path(f"/proc/{dev.pid}/task").glob("*/children")
             [pid] = [int(pid) for file in children for pid in file.read_text().split()]
             async with AsyncClient(ready["urls"], token=ready["token"]) as client:
-                yield Node(pid, env, client)
+                yield Node(pid, env, client, data)
 
 
 async def measure(language: str) -> str:
@@ -145,27 +172,42 @@ async def measure(language: str) -> str:
     await web.TCPSite(server, "127.0.0.1", 0, backlog=TURNS).start()
     host = f"127.0.0.1:{server.addresses[0][1]}"
 
-    async with start_node(host) as node:
+    async with start_node("--http", host) as node:
         with running([program, name], node.env) as worker:
             external = await node.workflow_ms([worker.pid])
 
         await node.quorate("agent", "deploy", name)
-        edit = await node.edit_seconds(file)
+        edit = await node.edit_cells(file)
         hosted = await node.workflow_ms([])
         memory = await node.streaming_mib(file, model, host)
     await server.cleanup()
 
     costs = f"{external:.1f} | {hosted:.1f} | {hosted / external:.1f}"
-    return f"| {language} | {edit:.1f} | {costs} | {memory:,} |"
+    return f"| {language} | {edit} | {costs} | {memory:,} |"
+
+
+async def measure_pydantic_ai() -> str:
+    """Only the edits are measured."""
+    folder = shutil.copytree(HERE.parents[1] / "docs/examples/chat", "chat", dirs_exist_ok=True)
+    file = Path(folder, "support.py")
+    handlers, guard, start = file.read_text().partition("\nif __name__")
+    file.write_text(handlers + EDIT_HANDLER + guard + start)
+
+    # The chat reads these as it loads. No turn runs, so nothing connects to the address.
+    variables = ["OPENAI_BASE_URL=http://model.invalid/v1", "OPENAI_API_KEY=none", "MODEL=mock"]
+    async with start_node() as node:
+        await node.quorate("agent", "deploy", str(file), *(f"--env={it}" for it in variables))
+        edit = await node.edit_cells(file)
+    return f"| python, with Pydantic AI | {edit} | | | | |"
 
 
 async def main() -> None:
-    print(
-        "| language | edit to reply, s | external, CPU ms | hosted, CPU ms | × | streaming, MiB |"
-    )
-    print("|---|--:|--:|--:|--:|--:|")
-    for language in sys.argv[1:] or LANGUAGES:
-        print(await measure(language), flush=True)
+    edits = "edit to reply, s | stored by an edit, kB"
+    print(f"| language | {edits} | external, CPU ms | hosted, CPU ms | × | streaming, MiB |")
+    print("|---|--:|--:|--:|--:|--:|--:|")
+    for name in sys.argv[1:] or [*LANGUAGES, "pydantic-ai"]:
+        row = await (measure_pydantic_ai() if name == "pydantic-ai" else measure(name))
+        print(row, flush=True)
 
 
 asyncio.run(main())

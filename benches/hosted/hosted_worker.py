@@ -1,17 +1,19 @@
 """The worker that costs.py edits, deploys and runs."""
 
 import os
-from urllib.request import urlopen
+
+import httpx
 
 from quorate import Job, Worker
 
 EDIT = "edit-0"
 
 worker = Worker(concurrency=16)
+http = httpx.AsyncClient(timeout=None, limits=httpx.Limits(max_connections=None))
 
 
 @worker.task("edit")
-def edit(_job: Job) -> str:
+async def edit(_job: Job) -> str:
     return EDIT
 
 
@@ -23,16 +25,16 @@ async def order(job: Job) -> str:
 
 
 @worker.session("chat")
-def chat(job: Job, _message: str) -> int:
-    def answer() -> int:
+async def chat(job: Job, _message: str) -> int:
+    async def answer() -> int:
         tokens = 0
-        with urlopen(os.environ["MODEL_URL"]) as response:
-            for token in response:
-                job.emit(token.decode())
+        async with http.stream("GET", os.environ["MODEL_URL"]) as response:
+            async for token in response.aiter_lines():
+                job.emit(token)
                 tokens += 1
         return tokens
 
-    count: int = job.step("answer", answer)
+    count: int = await job.step("answer", answer)
     return count
 
 
