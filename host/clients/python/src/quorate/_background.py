@@ -22,6 +22,11 @@ def started_loop() -> asyncio.AbstractEventLoop | None:
     return _loops.get(os.getpid())
 
 
+def adopt(running: asyncio.AbstractEventLoop) -> None:
+    """Uses a loop that runs whenever a thread waits, for a system that cannot start a thread."""
+    _loops[os.getpid()] = running
+
+
 def loop() -> asyncio.AbstractEventLoop:
     return started_loop() or _start()
 

@@ -38,7 +38,7 @@ class Platform:
     block_max: float | None = 0.05
 
     def start_thread(self, target: Callable[[], object], leash: Leash | None = None) -> None:
-        """Only the thread of a step has a `leash`."""
+        """The thread gets a copy of the caller's context. Only that of a step has a `leash`."""
         _loops.start_thread(target)
 
     def cancel_event(self) -> threading.Event:

@@ -11,7 +11,7 @@ from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any, TypeVar, overload
 
-from . import _code_version, _config, _loops, _native, _reloads, _signals
+from . import _code_version, _config, _host, _loops, _native, _reloads, _signals
 from ._durations import Duration, invalid, limit, seconds
 from ._errors import QuorateError
 from ._execution import Execution, OnFailure, Served, core_settings
@@ -30,6 +30,8 @@ S = TypeVar("S", bound=SessionHandler)
 
 # The API's limit on a version.
 _VERSION_BYTES_MAX = 128
+# In seconds.
+_DRAIN_TIMEOUT = 600
 
 
 class Worker:
@@ -49,7 +51,7 @@ class Worker:
         labels: Mapping[str, str] | None = None,
         weight: int | None = None,
         metrics: MetricsCallback | None = None,
-        drain_timeout: Duration = 600,
+        drain_timeout: Duration = _DRAIN_TIMEOUT,
         url: str | Sequence[str] | None = None,
         token: str | None = None,
         token_file: str | os.PathLike[str] | None = None,
@@ -111,6 +113,25 @@ class Worker:
         self._service: Service | None = None
         self._drain_left: Callable[[], float] = lambda: 0
 
+        options = {
+            "name": name,
+            "version": version,
+            "calls": None if calls else calls,
+            "standby_for": standby_for,
+            "metrics": metrics,
+            "drain_timeout": None if drain_timeout == _DRAIN_TIMEOUT else drain_timeout,
+            **self._connection,
+        }
+        self._declaration = _host.Declaration(
+            self._handlers,
+            self._isolated,
+            self._registration,
+            self._profile,
+            without_none(**options).keys(),
+        )
+        if _host.current:
+            _host.current.add(self._declaration)
+
     @overload
     def task(
         self,
@@ -168,7 +189,7 @@ class Worker:
         _check_on_failure(on_failure)
         if not isinstance(step_retries, int) or step_retries < 0:
             raise invalid("step_retries", "an integer of at least 0", step_retries)
-        if process and not hasattr(os, "fork"):
+        if process and not (hasattr(os, "fork") or _host.current):
             raise QuorateError("`process` needs a system that has fork()", "invalid")
 
         def add(handler: H) -> H:
@@ -257,12 +278,16 @@ class Worker:
 
         Any other task on the event loop is then cancelled, and gets the rest of `drain_timeout`.
         """
+        if _host.current:
+            self._require_handler()
+            return _host.current.run(self._declaration)
         _loops.run(self.serve(), cleanup=lambda: self._drain_left())
 
     async def serve(self, *, handle_signals: bool = True) -> None:
         """Like `run`, in a running event loop. Only the main thread can handle signals."""
-        if not self._handlers:
-            raise QuorateError("the worker has no handler; decorate one with `task`", "invalid")
+        self._require_handler()
+        if _host.current:
+            return await _host.current.serve(self._declaration)
 
         # Forks that shared a name would keep replacing each other's registration.
         if self._named_in not in (None, os.getpid()):
@@ -305,6 +330,10 @@ class Worker:
                 self._stop_requested = False
                 self._registered.clear()
 
+    def _require_handler(self) -> None:
+        if not self._handlers:
+            raise QuorateError("the worker has no handler; decorate one with `task`", "invalid")
+
     def _job_factory(
         self, stack: AsyncExitStack
     ) -> tuple[Callable[[Layer, Json], Receiver], Callable[[], None]]:
@@ -346,8 +375,7 @@ class Worker:
         emit more or fewer events there. No step runs and nothing is written, but code outside steps
         does run. `timeout` limits each replay. In a running event loop, await the result.
         """
-        if not self._handlers:
-            raise QuorateError("the worker has no handler; decorate one with `task`", "invalid")
+        self._require_handler()
         limit_each = seconds("timeout", timeout)
 
         # Only a check needs a client, which takes long to import.

@@ -130,10 +130,11 @@ class Steps:
             return self._branches.wake(waiter)
 
         assert operation.context is not None
-        context = operation.context.copy()
         try:
-            self._layer.platform.start_thread(
-                lambda: context.run(dual.perform, self._execute(this_try)), _Abortable(this_try)
+            operation.context.copy().run(
+                self._layer.platform.start_thread,
+                lambda: dual.perform(self._execute(this_try)),
+                _Abortable(this_try),
             )
         except RuntimeError as error:  # the system has no further thread
             self._end(this_try, to_command({"failure": _failure.of_crash(error)}))
