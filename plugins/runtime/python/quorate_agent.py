@@ -9,7 +9,7 @@ LAZY_MODULES = ("_strptime", "copyreg", "hashlib", "traceback", "unicodedata", "
 CODECS = ("ascii", "cp1252", "cp437", "idna", "latin_1", "punycode", "unicode_escape", "utf_8_sig")
 WIDE_CODECS = ("utf_16", "utf_16_be", "utf_16_le", "utf_32")
 
-hooks.install()
+hooks.install({"zoneinfo._common": ".stdlib.adapt_zoneinfo"})
 
 for name in LAZY_MODULES:
     importlib.import_module(name)
@@ -19,4 +19,5 @@ for name in CODECS + WIDE_CODECS:
 with native.explain_failed_import():
     Working = importlib.import_module("working").Working
 
+archive.add_unimported_sources()
 archive.install()

@@ -127,7 +127,8 @@ pub(super) fn runtime(lang: Lang) -> &'static [TemplateFile] {
             "quorate_runtime/archive.py", "quorate_runtime/event_loop.py",
             "quorate_runtime/exchange.py", "quorate_runtime/hooks.py",
             "quorate_runtime/http_client.py", "quorate_runtime/httpx_transport.py",
-            "quorate_runtime/native.py", "quorate_runtime/stdlib.py", "quorate_runtime/tls.py"
+            "quorate_runtime/native.py", "quorate_runtime/stdlib.py", "quorate_runtime/tls.py",
+            "quorate_runtime/aiohttp_transport.py", "quorate_runtime/wire.py"
         ),
         Lang::C => template!("../runtime/c": "start.c"),
         Lang::Go => template!(

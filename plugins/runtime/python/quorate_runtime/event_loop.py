@@ -17,12 +17,17 @@ def poll(resources: list[Any], timeout: float | None) -> list[int]:
     """Waits for the first of some streams or responses, and returns the indexes of the ready ones."""
     # Dropping a resource traps while it has a pollable, so none outlives this call.
     with ExitStack() as stack:
-        pollables = [stack.enter_context(resource.subscribe()) for resource in resources]
-        # Without the grant `clock`, time stands still at 0, and a timer would trap.
-        if timeout is not None and (timeout == 0 or time.time() > 0):
-            timer = runtime_monotonic_clock.subscribe_duration(nanoseconds(timeout))
-            pollables.append(stack.enter_context(timer))
-        return [index for index in runtime_poll.poll(pollables) if index < len(resources)]
+        return ready_among([stack.enter_context(one.subscribe()) for one in resources], timeout)
+
+
+def ready_among(pollables: list[Any], timeout: float | None) -> list[int]:
+    """Like `poll`, for a caller that owns the pollables."""
+    # Without the grant `clock`, time stands still at 0, and a timer would trap.
+    if timeout is None or (timeout > 0 and time.time() == 0):
+        return list(runtime_poll.poll(pollables))
+
+    with runtime_monotonic_clock.subscribe_duration(nanoseconds(timeout)) as timer:
+        return [index for index in runtime_poll.poll([*pollables, timer]) if index < len(pollables)]
 
 
 def nanoseconds(seconds: float) -> int:
@@ -41,29 +46,61 @@ async def suspend(resource: Any, timeout: float | None) -> None:
     if not isinstance(loop, EventLoop):
         return await block(resource, timeout)
 
-    ready = loop.create_future()
-    loop.waiters[ready] = resource
+    watch = loop.watch(resource)
+    timer = None if timeout is None else loop.call_later(timeout, watch.end, False)
     try:
-        await asyncio.wait([ready], timeout=timeout)
+        is_ready = await watch.outcome
     finally:
-        del loop.waiters[ready]
-    if not ready.done():
+        watch.end(False)
+        if timer:
+            timer.cancel()
+    if not is_ready:
         raise TimeoutError("timed out")
+
+
+def drop(resource: Any) -> None:
+    """Drops a resource, and wakes the tasks that wait for it."""
+    for watch in list(vars(resource).get("watches", ())):
+        watch.end(True)
+    if resource.finalizer.alive:
+        resource.__exit__(None, None, None)
+
+
+class Watch:
+    """A task's wait for a resource. It keeps its pollable, so a poll costs the guest little."""
+
+    def __init__(self, loop: "EventLoop", resource: Any) -> None:
+        # Whether the resource has become ready.
+        self.outcome: asyncio.Future[bool] = loop.create_future()
+        self.pollable = resource.subscribe()
+        self._owners: list[set[Watch]] = [loop.watches, vars(resource).setdefault("watches", set())]
+        for owner in self._owners:
+            owner.add(self)
+
+    def end(self, is_ready: bool) -> None:
+        if not self._owners:
+            return
+        while self._owners:
+            self._owners.pop().remove(self)
+        self.pollable.__exit__(None, None, None)
+
+        if not (self.outcome.done() or self.outcome.get_loop().is_closed()):
+            self.outcome.set_result(is_ready)
 
 
 class EventLoop(asyncio.BaseEventLoop):
     def __init__(self) -> None:
         super().__init__()
         self._selector = self
-        self.waiters: dict[asyncio.Future[None], Any] = {}
+        self.watches: set[Watch] = set()
 
-    def select(self, timeout: float | None) -> list[asyncio.Future[None]]:
-        waiting = [future for future in self.waiters if not future.done()]
-        if dropped := [future for future in waiting if self.waiters[future].handle is None]:
-            return dropped
-        if waiting:
-            ready = poll([self.waiters[future] for future in waiting], timeout)
-            return [waiting[index] for index in ready]
+    def watch(self, resource: Any) -> Watch:
+        return Watch(self, resource)
+
+    def select(self, timeout: float | None) -> list[Watch]:
+        if watches := list(self.watches):
+            ready = ready_among([watch.pollable for watch in watches], timeout)
+            return [watches[index] for index in ready]
 
         if timeout is None:
             raise RuntimeError("deadlock: every task is waiting, with no timer or request pending")
@@ -71,9 +108,9 @@ class EventLoop(asyncio.BaseEventLoop):
             time.sleep(timeout)
         return []
 
-    def _process_events(self, ready: list[asyncio.Future[None]]) -> None:
-        for future in ready:
-            future.set_result(None)
+    def _process_events(self, ready: list[Watch]) -> None:
+        for watch in ready:
+            watch.end(True)
 
     def _write_to_self(self) -> None:
         """No other thread exists that could need to wake the loop."""

@@ -16,7 +16,7 @@ from wit_world.imports import runtime_outgoing_handler as handler
 from wit_world.imports import runtime_streams as streams
 from wit_world.imports import runtime_types as types
 
-from .event_loop import nanoseconds
+from .event_loop import drop, nanoseconds
 from .tls import SSLCertVerificationError, SSLError
 
 T = TypeVar("T")
@@ -24,7 +24,7 @@ Wait = Callable[[Any, float | None], Awaitable[None]]
 
 CHUNK_BYTES = 64 << 10
 REASONS = {status.value: status.phrase.encode() for status in HTTPStatus}
-NO_PROXIES = "a hosted agent cannot choose a proxy; the node's configuration does"
+NO_PROXIES = "code in the sandbox cannot choose a proxy; the node's configuration does"
 
 
 class ConnectTimeoutError(TimeoutError): ...
@@ -43,7 +43,7 @@ CONNECT_ERRORS = (
     socket.gaierror,
 )
 
-DENIED = "request denied: the agent needs the grant `http`, and the host must be allowed"
+DENIED = "the sandbox denied the request: it needs the grant `http`, and the host must be allowed"
 CUT = "the connection was closed before the response was complete"
 
 # For WASI's error codes: the exception, its number and its text.
@@ -99,7 +99,7 @@ def create_request(
     fields = types.Fields()
     for name, value in headers:
         if name.lower() == b"upgrade":
-            raise OSError(errno.ENOTSUP, "a hosted agent cannot upgrade a connection")
+            raise OSError(errno.ENOTSUP, "the sandbox cannot upgrade a connection")
         try:
             fields.append(name.decode("latin-1"), value)
         except Err as error:
@@ -116,11 +116,6 @@ def create_request(
     except Err:
         raise OSError(errno.EINVAL, "the method or URL is invalid or too long") from None
     return request
-
-
-def drop(resource: Any) -> None:
-    if resource.finalizer.alive:
-        resource.__exit__(None, None, None)
 
 
 class Exchange:

@@ -2,30 +2,33 @@
 
 import importlib
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
 from types import ModuleType
 from typing import Any
 
-# For each library, the module and function of this package that adapt it.
+# For each library, the module and function that adapt it.
 ADAPTERS = {
-    "asyncio": "event_loop.adapt_asyncio",
-    "componentize_py_async_support": "event_loop.adapt_async_support",
-    "certifi": "stdlib.adapt_certifi",
-    "socket": "stdlib.adapt_socket",
-    "zoneinfo._common": "stdlib.adapt_zoneinfo",
+    "asyncio": ".event_loop.adapt_asyncio",
+    "componentize_py_async_support": ".event_loop.adapt_async_support",
+    "certifi": ".stdlib.adapt_certifi",
+    "socket": ".stdlib.adapt_socket",
 }
 HTTP_ADAPTERS = {
-    "http.client": "http_client.adapt_http_client",
-    "urllib.request": "http_client.adapt_urllib",
-    "urllib3": "http_client.adapt_urllib3",
-    "requests": "http_client.adapt_requests",
-    "httpx": "httpx_transport.adapt_httpx",
+    "http.client": ".http_client.adapt_http_client",
+    "urllib.request": ".http_client.adapt_urllib",
+    "urllib3": ".http_client.adapt_urllib3",
+    "requests": ".http_client.adapt_requests",
+    "httpx": ".httpx_transport.adapt_httpx",
+    "httpx2": ".httpx_transport.adapt_httpx",
+    "aiohttp": ".aiohttp_transport.adapt_aiohttp",
 }
 
 
-def install() -> None:
+def install(further: Mapping[str, str]) -> None:
+    """`further` has the adapters that only the caller needs, in the form of `ADAPTERS`."""
+    ADAPTERS.update(further)
     sys.modules["_ssl"] = importlib.import_module(".tls", __package__)
     # The build generates these bindings only for a world that imports `quorate:host/http`.
     if find_spec("wit_world.imports.runtime_outgoing_handler"):
@@ -39,8 +42,8 @@ def install() -> None:
 
 
 def adapt(library: ModuleType) -> None:
-    module, function = ADAPTERS[library.__name__].split(".")
-    getattr(importlib.import_module(f".{module}", __package__), function)(library)
+    module, _, function = ADAPTERS[library.__name__].rpartition(".")
+    getattr(importlib.import_module(module, __package__), function)(library)
 
 
 class Finder:

@@ -11,16 +11,9 @@ from contextlib import contextmanager
 from http.client import IncompleteRead as BaseIncompleteRead
 from typing import Any
 
+from . import wire
 from .event_loop import block
-from .exchange import (
-    CONNECT_ERRORS,
-    CUT,
-    NO_PROXIES,
-    REASONS,
-    Exchange,
-    create_request,
-    run,
-)
+from .exchange import CONNECT_ERRORS, CUT, NO_PROXIES, Exchange, run
 from .tls import NO_CLIENT_CERTIFICATES, SSLError
 
 
@@ -50,8 +43,7 @@ class Socket:
 
     def _reset(self) -> None:
         self._exchange: Exchange | None = None
-        self._method = ""
-        self._is_chunked = False
+        self._head: wire.RequestHead | None = None
         self._unparsed = b""
         self._chunk_left = 0
 
@@ -78,19 +70,13 @@ class Socket:
                 # `http.client` writes the head in one piece.
                 head, _blank, data = bytes(data).partition(b"\r\n\r\n")
                 self._exchange = self._start(head)
-            for part in self._dechunk(data) if self._is_chunked else [data]:
+            is_chunked = self._head and self._head.is_chunked
+            for part in self._dechunk(data) if is_chunked else [data]:
                 run(self._exchange.write(part, self._timeout))
 
     def _start(self, head: bytes) -> Exchange:
-        first, *lines = head.split(b"\r\n")
-        self._method, target, _version = first.decode().split(" ")
-        if not target.startswith(("/", "*")):
-            raise OSError(errno.ENOTSUP, NO_PROXIES)
-
-        fields = (line.partition(b":") for line in lines)
-        headers = [(name.lower(), value.strip()) for name, _colon, value in fields]
-        self._is_chunked = dict(headers).get(b"transfer-encoding", b"").lower() == b"chunked"
-        request = create_request(self._method, self._scheme, self._authority, target, headers)
+        self._head = wire.RequestHead(head)
+        request = self._head.request(self._scheme, self._authority)
         return Exchange(request, self._timeout, block)
 
     def _dechunk(self, data: bytes) -> Iterator[bytes]:
@@ -111,9 +97,9 @@ class Socket:
     def makefile(self, _mode: str) -> io.BufferedReader:
         """Ends the request. As with a real socket, the response outlives `close`."""
         exchange = self._exchange
-        is_head = self._method == "HEAD"
+        request = self._head
         self._reset()
-        if exchange is None:
+        if exchange is None or request is None:
             raise OSError(errno.ENOTCONN, "no request was sent")
 
         try:
@@ -124,13 +110,7 @@ class Socket:
             exchange.close()
             raise
 
-        # Without chunks, the libraries would wait to fill their buffers, and hold back a stream.
-        has_body = not is_head and status not in (204, 304)
-        is_chunked = has_body and b"content-length" not in dict(headers)
-        if is_chunked:
-            headers.append((b"transfer-encoding", b"chunked"))
-        head = b"HTTP/1.1 %d %b\r\n" % (status, REASONS.get(status, b""))
-        head += b"".join(b"%b: %b\r\n" % header for header in headers) + b"\r\n"
+        head, is_chunked = wire.response_head(request, status, headers)
         return io.BufferedReader(Reader(self, exchange, head, is_chunked))
 
     def close(self) -> None:
@@ -161,7 +141,7 @@ class Reader(io.RawIOBase):
             raise IncompleteRead(b"") from error
         if self._is_chunked:
             self._is_chunked = bool(data)
-            data = b"%x\r\n%b\r\n" % (len(data), data)
+            data = wire.chunk(data)
         self._pending = io.BytesIO(data)
         return self._pending.readinto(buffer)
 

@@ -1,10 +1,9 @@
-"""Replaces the methods of httpx's default transports with ones that use `wasi:http`."""
+"""Replaces the methods of the default transports of httpx and httpx2 with ones on `wasi:http`."""
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
+from functools import cache
 from typing import Any
-
-import httpx
 
 from .event_loop import block, suspend
 from .exchange import (
@@ -22,7 +21,7 @@ from .tls import NO_CLIENT_CERTIFICATES
 
 
 @contextmanager
-def translate(timeout: type[Exception], other: type[Exception]) -> Iterator[None]:
+def translate(httpx: Any, timeout: type[Exception], other: type[Exception]) -> Iterator[None]:
     try:
         yield
     except ConnectTimeoutError as error:
@@ -37,13 +36,14 @@ def translate(timeout: type[Exception], other: type[Exception]) -> Iterator[None
         raise other(str(error)) from error
 
 
-class Body(httpx.SyncByteStream, httpx.AsyncByteStream):
-    def __init__(self, exchange: Exchange, timeout: float | None) -> None:
+class Body:
+    def __init__(self, httpx: Any, exchange: Exchange, timeout: float | None) -> None:
+        self._httpx = httpx
         self._exchange = exchange
         self._timeout = timeout
 
     async def _read(self) -> bytes:
-        with translate(httpx.ReadTimeout, httpx.ReadError):
+        with translate(self._httpx, self._httpx.ReadTimeout, self._httpx.ReadError):
             return await self._exchange.read(self._timeout)
 
     def __iter__(self) -> Iterator[bytes]:
@@ -61,7 +61,12 @@ class Body(httpx.SyncByteStream, httpx.AsyncByteStream):
         self.close()
 
 
-async def send(transport: Any, request: Any, wait: Wait) -> Any:
+@cache
+def body_class(httpx: Any) -> type[Body]:
+    return type("Body", (Body, httpx.SyncByteStream, httpx.AsyncByteStream), {})
+
+
+async def send(httpx: Any, transport: Any, request: Any, wait: Wait) -> Any:
     url = request.url
     if url.scheme not in ("http", "https"):
         raise httpx.UnsupportedProtocol("the URL must start with http:// or https://")
@@ -69,14 +74,14 @@ async def send(transport: Any, request: Any, wait: Wait) -> Any:
         raise httpx.ConnectError(transport.unsupported)
 
     timeouts = request.extensions.get("timeout", {})
-    with translate(httpx.ConnectTimeout, httpx.LocalProtocolError):
+    with translate(httpx, httpx.ConnectTimeout, httpx.LocalProtocolError):
         authority = url.netloc.decode()
         target = url.raw_path.decode()
         head = create_request(request.method, url.scheme, authority, target, request.headers.raw)
         exchange = Exchange(head, timeouts.get("connect"), wait)
 
     async def write(data: bytes) -> None:
-        with translate(httpx.WriteTimeout, httpx.WriteError):
+        with translate(httpx, httpx.WriteTimeout, httpx.WriteError):
             await exchange.write(data, timeouts.get("write"))
 
     try:
@@ -86,16 +91,16 @@ async def send(transport: Any, request: Any, wait: Wait) -> Any:
         else:
             async for data in request.stream:
                 await write(data)
-        with translate(httpx.WriteTimeout, httpx.LocalProtocolError):
+        with translate(httpx, httpx.WriteTimeout, httpx.LocalProtocolError):
             exchange.finish()
-        with translate(httpx.ReadTimeout, httpx.ReadError):
+        with translate(httpx, httpx.ReadTimeout, httpx.ReadError):
             status, headers = await exchange.head(timeouts.get("read"))
     except BaseException:
         exchange.close()
         raise
 
     extensions = {"http_version": b"HTTP/1.1", "reason_phrase": REASONS.get(status, b"")}
-    body = Body(exchange, timeouts.get("read"))
+    body = body_class(httpx)(httpx, exchange, timeouts.get("read"))
     return httpx.Response(status, headers=headers, stream=body, extensions=extensions)
 
 
@@ -109,10 +114,10 @@ def adapt_httpx(library: Any) -> None:
         )
 
     def handle_request(self: Any, request: Any) -> Any:
-        return run(send(self, request, block))
+        return run(send(library, self, request, block))
 
     async def handle_async_request(self: Any, request: Any) -> Any:
-        return await send(self, request, suspend)
+        return await send(library, self, request, suspend)
 
     library.HTTPTransport.__init__ = library.AsyncHTTPTransport.__init__ = init
     library.HTTPTransport.handle_request = handle_request

@@ -10,8 +10,8 @@ from typing import Any, NoReturn
 from . import archive
 
 NO_SOCKETS = (
-    "hosted agents have no sockets; urllib, requests and httpx work without them "
-    "if the agent's world imports quorate:host/http"
+    "there are no sockets in the sandbox; urllib, requests, httpx and aiohttp work without them"
+    " (a plugin's world must import quorate:host/http)"
 )
 
 # RFC 8536, version 1: no transitions, and one type of local time with a name of four bytes.

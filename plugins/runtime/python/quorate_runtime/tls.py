@@ -25,7 +25,7 @@ OP_ALL = OP_NO_SSLv2 = OP_NO_SSLv3 = OP_NO_TLSv1 = OP_NO_TLSv1_1 = 0
 OP_NO_COMPRESSION = OP_NO_TICKET = 0
 VERIFY_DEFAULT = VERIFY_X509_PARTIAL_CHAIN = VERIFY_X509_STRICT = 0
 
-NO_CLIENT_CERTIFICATES = "the node does TLS, and cannot present or pin a certificate for an agent"
+NO_CLIENT_CERTIFICATES = "the node does TLS, and the sandbox cannot present or pin a certificate"
 
 
 class SSLError(OSError): ...
