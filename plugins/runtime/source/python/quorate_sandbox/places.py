@@ -1,0 +1,16 @@
+"""The paths and words on which the packaging scripts and the interpreter agree. Both import this file."""
+
+APP = "/app"
+PACKAGES = "/quorate"
+# The folder through which a deploy gives the interpreter a job. See `tools`.
+TOOL = "/quorate-tool"
+
+# In the packages: the time zone database, and the reason for each module that is left out.
+ZONES = ".zoneinfo"
+LEFT_OUT = ".left-out.json"
+
+# componentize-py links the files of its second folder that have this suffix, under these names.
+LINKED = "/1"
+NATIVE_SUFFIX = ".cpython-314-wasm32-wasi.so"
+
+RUN_OUTSIDE = "run this worker outside the sandbox, with `python`"
