@@ -7,9 +7,22 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from quorate_runtime.event_loop import Args, EventLoop
+from quorate_runtime.event_loop import Args, EventLoop, Watch
 
-Waiter = asyncio.Future[None]
+from .waits import current_job
+
+
+class _JobWatch(Watch):
+    """Counts among the requests of its job."""
+
+    def __init__(self, loop: EventLoop, resource: Any) -> None:
+        super().__init__(loop, resource)
+        self._job = current_job.get()
+        self._job.requests += 1
+
+    def end(self, is_ready: bool) -> None:
+        self._job.requests -= bool(self._owners)
+        super().end(is_ready)
 
 
 class Loop(EventLoop):
@@ -32,9 +45,8 @@ class Loop(EventLoop):
     def has_timers(self) -> bool:
         return any(not timer.cancelled() for timer in self._scheduled)
 
-    def pending(self) -> list[tuple[Waiter, Any]]:
-        """The WASI resources that tasks wait for."""
-        return [pair for pair in self.waiters.items() if not pair[0].done()]
+    def watch(self, resource: Any) -> Watch:
+        return _JobWatch(self, resource)
 
     def add_signal_handler(
         self, sig: int, callback: Callable[[*Args], object], *args: *Args
@@ -55,7 +67,7 @@ class SharedLoop(Loop):
         # Whether one of its callbacks is on the stack.
         self.is_busy = False
 
-    def select(self, timeout: float | None) -> list[Waiter]:
+    def select(self, timeout: float | None) -> list[Watch]:
         return []
 
     def iterate(self) -> None:

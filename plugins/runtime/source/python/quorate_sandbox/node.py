@@ -2,51 +2,54 @@
 
 import asyncio
 import json
-import math
 import threading
 import time
 from collections.abc import Callable, Mapping
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from functools import partial
 
 from wit_world.imports import core
 
+from quorate import Job
 from quorate._execution import Execution, Served, core_settings
 from quorate._layer import Layer
-from quorate._link import Leash, Platform
+from quorate._link import Json, Leash, Platform
 
-from . import threads
-from .scheduler import Awaited, Role, Wait, deadline_in, scheduler
+from . import output, threads
+from .scheduler import scheduler
+from .waits import Awaited, JobState, Role, Wait, current_job, deadline_in
 
-# Seconds within which the core answers a request that waits for no signal, timer or child.
-_ANSWER_TIME = 0.1
 # Seconds by which a thread's clock may start after the thread itself.
 _CLOCK_SLACK = 0.01
 
 
 class Core:
-    """The `Link`. To the scheduler, it is also a WASI resource that is ready when there is news."""
-
-    # A resource without a handle counts as dropped.
-    handle = True
+    """The `Link`, and the scheduler's view of the core."""
 
     def __init__(self, served: Mapping[str, Served]) -> None:
-        core.configure(json.dumps(core_settings(served, None)))
-        self._layer = Layer(self, _Sandbox(), scheduler.handlers, partial(Execution, served))
-        self._sent_at = -math.inf
+        # Each would hold the only stack for as long as it runs.
+        plain = [capability for capability, one in served.items() if not one.is_async]
+        core.configure(json.dumps(core_settings(served, None)), plain)
+        self._layer = Layer(self, _Sandbox(), scheduler.handlers, partial(_Execution, served))
 
     def send(self, messages: str, data: bytes) -> None:
-        self._sent_at = time.monotonic()
         core.send(messages, data)
 
     def receive(self) -> tuple[str, bytes] | None:
-        batch = core.receive()
+        batch = core.receive(self._takes_jobs())
         return (batch.messages, batch.data) if batch else None
 
     def subscribe(self) -> object:
-        return core.subscribe()
+        return core.subscribe(self._takes_jobs())
+
+    def _takes_jobs(self) -> bool:
+        return scheduler.is_stack_free and (not self._layer.jobs or scheduler.may_share)
 
     def pump(self) -> None:
+        # The news is about any job, and not about the one whose thread is waiting.
+        Context().run(self._pump)
+
+    def _pump(self) -> None:
         self._layer.flush()
         self._layer.write_log()
 
@@ -60,8 +63,36 @@ class Core:
         jobs = self._layer.jobs.values()
         return any(isinstance(job, Execution) and job.awaits_core for job in jobs)
 
-    def answers_soon(self) -> bool:
-        return time.monotonic() < self._sent_at + _ANSWER_TIME and self.owes_answer()
+    def job_count(self) -> int:
+        return len(self._layer.jobs)
+
+
+class _Execution(Execution):
+    """Tells the scheduler and the log on whose behalf the code runs."""
+
+    def __init__(self, served: Mapping[str, Served], layer: Layer, start: Json) -> None:
+        super().__init__(served, layer, start)
+        self._state = JobState(start["id"], lambda: self.awaits_core)
+
+    def on_news(self, news: Json, data: bytes) -> None:
+        if news["type"] == "stop":
+            self._state.stopped_at = min(self._state.stopped_at, time.monotonic())
+        super().on_news(news, data)
+
+    async def run_async(self, job: Job) -> None:
+        current_job.set(self._state)
+        await super().run_async(job)
+
+    def _start_thread(self, job: Job) -> None:
+        current_job.set(self._state)
+        super()._start_thread(job)
+
+    def _end(self) -> None:
+        self._state.has_ended = True
+        # The state may live on in the context of a task, and must not keep the job alive.
+        self._state.awaits_core = lambda: False
+        output.finish(self._state)
+        super()._end()
 
 
 class _Sandbox(Platform):
@@ -73,7 +104,7 @@ class _Sandbox(Platform):
         run = partial(_run_leashed, target, leash) if leash else target
         thread = threading.Thread(target=copy_context().run, args=(run,), daemon=True)
         if leash:
-            threads.start(thread, Role.STEP, leash.is_left_behind)
+            threads.start(thread, Role.STEP, leash.is_left_behind, leash.timeout is not None)
         else:
             threads.start(thread, Role.HANDLER)
 

@@ -3,112 +3,54 @@
 A started thread is queued, and later runs to its end as an ordinary call. While it waits, its
 `Scheduler.wait` runs the two event loops of a worker, so requests, timers and `async` handlers go
 on. A wait may also call a queued thread. The waiting thread is then *buried*: it cannot go on until
-the other has ended. To keep that rare, a wait calls only:
+the other has ended. To keep that rare, a wait calls only these threads of its own job:
 
-| Waiting for         | Threads that it calls                                                   |
-|---------------------|-------------------------------------------------------------------------|
-| a response          | none                                                                    |
-| time to pass        | the program's threads that the waiting thread has started               |
+| Waiting for         | Threads that it calls                                                    |
+|---------------------|--------------------------------------------------------------------------|
+| a response          | none                                                                     |
+| time to pass        | the program's threads that the waiting thread has started                |
 | a lock or a future  | those that it has started; any, for a handler or with no request pending |
+
+It calls a thread of another job, so that the two overlap, if that can do no more than delay the
+buried threads: none of them has a timeout, holds a lock, or could go on already.
 """
 
 import contextvars
-import enum
-import itertools
 import math
+import sys
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, field
-from typing import Any, Protocol
 
-from quorate_runtime.event_loop import poll
+from .loops import Loop, SharedLoop, outside_running_loop
+from .polling import Poller
+from .waits import Awaited, Deadlock, JobState, Role, ThreadState, Unwound, Wait, current_job
 
-from .loops import Loop, SharedLoop, Waiter, outside_running_loop
-
-# Each buried thread keeps some dozens of frames on the stack.
-_WAITS_MAX = 16
-# The iterations for which busy event loops keep a queued thread from starting.
+_WAITS_MAX = 32
+# The frames that a buried thread keeps on the stack, and that must not count against the others.
+_FRAMES_PER_THREAD = 100
+# The iterations, and the seconds, for which busy event loops keep a queued thread from starting.
 _ITERATIONS_BEFORE_START = 32
-# Seconds between looks at the network while there is other work, since each costs host calls.
-_POLL_INTERVAL = 0.002
+_TIME_BEFORE_START = 0.05
+# Seconds that a thread gets to end before one of another job may bury it.
+_TIME_BEFORE_OVERLAP = 0.025
+# Seconds within which the core answers a request that waits for no signal, timer or child.
+_ANSWER_TIME = 0.1
 _BREATH_INTERVAL = 0.02
+# Seconds between checks of a wait that nothing wakes.
+_CHECK_INTERVAL = 0.25
 # Seconds without a timer or request that count as a deadlock.
 _DEADLOCK_AFTER = 2.5
 # Seconds for which a `threading.Thread` may sit in waits while a buried thread could go on.
 _BURIED_MAX = 10.0
+# Seconds for which a stopped handler may block its loop. The node allows it five to end.
+_STOP_GRACE = 4.0
+# Seconds after which a thread that has outlived its job must make way for others.
+_LEFTOVER_GRACE = 2.0
+# Once jobs have held each other up for this many seconds on end, the instance stops sharing.
+_HELD_UP_MAX = 1.0
+_UNSHARED_PERIOD = 600.0
 
 _ADVICE = "The sandbox runs threads one after another; use asyncio for work that has to overlap"
-
-_idents = itertools.count(1 << 32)
-
-
-class Deadlock(RuntimeError):
-    """A wait can never end."""
-
-
-class Unwound(BaseException):
-    """Ends a thread that a worker would leave running, because it buries the others."""
-
-
-class Role(enum.Enum):
-    LOOP = enum.auto()
-    HANDLER = enum.auto()
-    STEP = enum.auto()
-    POOL_ITEM = enum.auto()
-    # A `threading.Thread` of the program.
-    THREAD = enum.auto()
-
-
-class Awaited(enum.Enum):
-    RESPONSE = enum.auto()
-    TIME = enum.auto()
-    LOCK = enum.auto()
-
-
-@dataclass(eq=False, slots=True)
-class ThreadState:
-    role: Role
-    run: Callable[[], object] = lambda: None
-    is_left_behind: Callable[[], bool] = lambda: False
-    parent: "ThreadState | None" = None
-    ident: int = field(default_factory=_idents.__next__)
-    # Since when a thread below this one could have gone on.
-    buries_since: float = math.inf
-
-
-@dataclass(eq=False, slots=True)
-class Wait:
-    awaited: Awaited
-    is_met: Callable[[], bool] = lambda: False
-    deadline: float = math.inf
-    # A WASI resource that ends the wait, and a loop of the waiting thread whose resources may.
-    resource: Any = None
-    loop: Loop | None = None
-    # Whether only the node ends the wait, so that it is no deadlock.
-    is_for_node: bool = False
-    is_resource_ready: bool = False
-    idle_since: float = math.inf
-
-    @property
-    def is_over(self) -> bool:
-        return self.is_resource_ready or self.is_met()
-
-
-class Core(Protocol):
-    """The worker's core, as a WASI resource that is ready when it has news."""
-
-    def pump(self) -> None:
-        """Sends the commands, and takes the news."""
-
-    def has_commands(self) -> bool: ...
-
-    def owes_answer(self) -> bool: ...
-
-    def answers_soon(self) -> bool: ...
-
-
-def deadline_in(timeout: float | None) -> float:
-    return math.inf if timeout is None else time.monotonic() + timeout
 
 
 class Scheduler:
@@ -119,17 +61,29 @@ class Scheduler:
         self.main_thread = ThreadState(Role.LOOP)
         self.network_thread = ThreadState(Role.LOOP)
         self.current = self.main_thread
-        # Set for as long as there is work.
-        self.core: Core | None = None
+        self.poller = Poller()
 
-        self._queue: list[ThreadState] = []
+        # An ordered set.
+        self._queue: dict[ThreadState, None] = {}
+        # The stack of waits, without the root.
         self._waits: list[Wait] = []
         self._root: Wait | None = None
-        self._polled_at = -math.inf
+        self._held_up = 0.0
+        self._unshared_until = -math.inf
+
+    @property
+    def is_stack_free(self) -> bool:
+        """Whether a new handler would run at once."""
+        return not self._waits and self.current.role is Role.LOOP
+
+    @property
+    def may_share(self) -> bool:
+        """Whether the program's jobs get along in one instance."""
+        return time.monotonic() >= self._unshared_until
 
     def start(self, thread: ThreadState) -> None:
         thread.parent = self.current
-        self._queue.append(thread)
+        self._queue[thread] = None
 
     def run_until(self, is_done: Callable[[], bool]) -> None:
         """Runs everything. Once `is_done`, the threads that have begun are unwound."""
@@ -141,64 +95,57 @@ class Scheduler:
 
     def drop_queued(self, *roles: Role) -> list[ThreadState]:
         dropped = [thread for thread in self._queue if thread.role in roles]
-        self._queue = [thread for thread in self._queue if thread.role not in roles]
+        for thread in dropped:
+            del self._queue[thread]
         return dropped
 
     def wait(self, wait: Wait) -> bool:
         """Returns whether the wait was met before its deadline."""
-        caller = self.current
+        wait.thread = self.current
+        wait.job = current_job.get() if wait.thread.role is Role.LOOP else wait.thread.job
+
+        depth = len(self._waits)
+        if wait is not self._root:
+            self._waits.append(wait)
         self.current = self.network_thread
-        self._waits.append(wait)
         try:
             with outside_running_loop():
-                return self._wait(wait, caller)
+                return self._wait(wait)
         finally:
-            self._waits.pop()
-            self.current = caller
+            del self._waits[depth:]
+            self.current = wait.thread
 
-    def breathe(self, loop: Loop | None = None) -> None:
+    def breathe(self, loop: Loop) -> None:
         """Lets the library send and receive now and then, for code that computes without waiting."""
-        if self.network.is_busy or time.monotonic() < self._polled_at + _BREATH_INTERVAL:
+        if self.network.is_busy or time.monotonic() < self.poller.polled_at + _BREATH_INTERVAL:
             return
 
-        caller = self.current
-        self.current = self.network_thread
-        try:
-            with outside_running_loop():
-                self._poll(Wait(Awaited.TIME, loop=loop), 0)
-                for _ in range(_ITERATIONS_BEFORE_START):
-                    self.network.iterate()
-                    if not self.network.has_ready:
-                        break
-        finally:
-            self.current = caller
+        self.wait(Wait(Awaited.RESPONSE, deadline=-math.inf, loop=loop))
 
-    def _wait(self, wait: Wait, caller: ThreadState) -> bool:
+    def _wait(self, wait: Wait) -> bool:
         busy_iterations = 0
         while not wait.is_over:
+            # Progress counts before timers do, since another thread may have used up the time.
+            if self.poller.is_due(time.monotonic()):
+                self._poll(0)
             self._iterate_loops()
             if wait.is_over:
                 break
-            if wait is not self._root and self._must_unwind(caller):
+
+            now = time.monotonic()
+            if wait is not self._root and self._must_unwind(wait, now):
                 raise Unwound
 
             due = min((loop.next_due for loop in self._free_loops()), default=math.inf)
-            now = time.monotonic()
             busy_iterations = busy_iterations + 1 if due <= now else 0
-            may_start = not 0 < busy_iterations < _ITERATIONS_BEFORE_START
-            if may_start and (thread := self._next_thread(wait, caller)):
-                self._call(thread)
+            if self._may_start(busy_iterations, now) and self._call_threads(wait, now):
                 continue
 
             if now >= wait.deadline:
-                # Another thread may have used up the time, while the response has long arrived.
-                self._poll(wait, 0)
+                self._poll(0)
                 return wait.is_over
             if due > now:
-                recheck = self._check_progress(wait, caller, now)
-                self._poll(wait, min(due, wait.deadline, recheck) - now)
-            elif now >= self._polled_at + _POLL_INTERVAL:
-                self._poll(wait, 0)
+                self._sleep(wait, min(due, wait.deadline), now)
         return True
 
     def _free_loops(self) -> list[Loop]:
@@ -215,89 +162,158 @@ class Scheduler:
             finally:
                 self.current = self.network_thread
 
-    def _must_unwind(self, caller: ThreadState) -> bool:
+    def _poll(self, timeout: float) -> None:
+        own_loops = {wait.loop for wait in self._waits if wait.loop}
+        self.poller.poll([self.network, self.handlers, *own_loops], self._waits, timeout)
+
+    def _sleep(self, wait: Wait, until: float, now: float) -> None:
+        if wait is self._root:
+            self._held_up = 0
+            return self._poll(until - now)
+
+        self._check_progress(wait, now)
+        holds_up_others = self._holds_up_others(wait, now)
+        recheck = _TIME_BEFORE_OVERLAP if self._queue else _CHECK_INTERVAL
+        self._poll(min(until - now, recheck))
+
+        if holds_up_others:
+            self._held_up += time.monotonic() - now
+            if self._held_up > _HELD_UP_MAX:
+                self._unshared_until = now + _UNSHARED_PERIOD
+
+    # Starting threads.
+
+    def _may_start(self, busy_iterations: int, now: float) -> bool:
+        if not (oldest := next(iter(self._queue), None)):
+            return False
+        is_patient = now < oldest.since + _TIME_BEFORE_START
+        return not (0 < busy_iterations < _ITERATIONS_BEFORE_START and is_patient)
+
+    def _call_threads(self, wait: Wait, now: float) -> bool:
+        """Returns whether it has called any."""
+        if wait is self._root:
+            # A job must see the end of each step before its next begins, since that may cancel it.
+            oldest: dict[JobState, ThreadState] = {}
+            for queued in self._queue:
+                oldest.setdefault(queued.job, queued)
+            for queued in oldest.values():
+                if queued in self._queue:
+                    self._call(queued)
+            return True
+
+        if len(self._waits) >= _WAITS_MAX:
+            return False
+        if thread := self._own_thread(wait, now) or self._foreign_thread(wait, now):
+            self._call(thread)
+        return thread is not None
+
+    def _own_thread(self, wait: Wait, now: float) -> ThreadState | None:
+        if wait.awaited is Awaited.RESPONSE:
+            return None
+        caller = wait.thread
+        own = [thread for thread in self._queue if thread.job is wait.job]
+
+        # An `async` handler that blocks is not waiting for its steps.
+        includes_steps = wait.awaited is Awaited.LOCK and caller.role is not Role.LOOP
+        for thread in own:
+            if thread.parent is caller and (includes_steps or thread.role is not Role.STEP):
+                return thread
+        if wait.awaited is Awaited.TIME or not own:
+            return None
+
+        is_core_due = now < wait.began_at + _ANSWER_TIME and wait.job.awaits_core()
+        is_answer_due = wait.job.requests > 0 or is_core_due
+        return own[0] if caller.role is Role.HANDLER or not is_answer_due else None
+
+    def _foreign_thread(self, wait: Wait, now: float) -> ThreadState | None:
+        # Nothing else can end this wait.
+        if wait.idle_since < now:
+            return next(iter(self._queue))
+        if wait.thread.since + _TIME_BEFORE_OVERLAP > now:
+            return None
+
+        for one in self._waits:
+            thread = one.thread
+            if thread.role is Role.LOOP or thread.has_timeout or thread.locks or one.could_end(now):
+                return None
+
+        on_stack = {one.job for one in self._waits}
+        return next((thread for thread in self._queue if thread.job not in on_stack), None)
+
+    def _call(self, thread: ThreadState) -> None:
+        del self._queue[thread]
+        context = contextvars.Context()
+        context.run(current_job.set, thread.job)
+
+        spare_frames = _FRAMES_PER_THREAD if self._waits else 0
+        sys.setrecursionlimit(sys.getrecursionlimit() + spare_frames)
+        thread.since = time.monotonic()
+        self.current = thread
+        try:
+            context.run(thread.run)
+        finally:
+            self.current = self.network_thread
+            sys.setrecursionlimit(sys.getrecursionlimit() - spare_frames)
+
+    # Ending threads.
+
+    def _holds_up_others(self, wait: Wait, now: float) -> bool:
+        """Whether work of another job could go on if this wait's thread ended."""
+        core = self.poller.core
+        if (
+            self.handlers.is_busy
+            and self.handlers.next_due <= now
+            and core
+            and core.job_count() > 1
+        ):
+            return True
+        if any(one.job is not wait.job and one.could_end(now) for one in self._waits):
+            return True
+        return any(thread.job is not wait.job for thread in self._queue)
+
+    def _must_unwind(self, wait: Wait, now: float) -> bool:
         if self._root and self._root.is_met():
             return True
 
+        if wait.job.has_ended:
+            since = wait.began_at if wait.thread.role is Role.LOOP else wait.thread.since
+            if now >= since + _LEFTOVER_GRACE and self._holds_up_others(wait, now):
+                return True
+        elif now >= wait.job.stopped_at + _STOP_GRACE and self.handlers.is_busy:
+            # A handler that blocks its loop cannot get its cancellation.
+            return True
+
         # The threads that a step has started end with it.
-        thread = caller
+        thread = wait.thread
         while thread.role in (Role.POOL_ITEM, Role.THREAD) and thread.parent:
             thread = thread.parent
         return thread.is_left_behind()
 
-    def _next_thread(self, wait: Wait, caller: ThreadState) -> ThreadState | None:
-        if not self._queue or wait.awaited is Awaited.RESPONSE or len(self._waits) >= _WAITS_MAX:
-            return None
-
-        # An `async` handler that blocks is not waiting for its steps.
-        includes_steps = wait.awaited is Awaited.LOCK and caller.role is not Role.LOOP
-        for thread in self._queue:
-            if thread.parent is caller and (includes_steps or thread.role is not Role.STEP):
-                return thread
-
-        if wait.awaited is Awaited.TIME:
-            return None
-        takes_any = wait is self._root or caller.role is Role.HANDLER
-        is_answer_due = bool(self._pending(wait) or (self.core and self.core.answers_soon()))
-        return self._queue[0] if takes_any or not is_answer_due else None
-
-    def _call(self, thread: ThreadState) -> None:
-        self._queue.remove(thread)
-        self.current = thread
-        try:
-            contextvars.Context().run(thread.run)
-        finally:
-            self.current = self.network_thread
-
-    def _pending(self, wait: Wait) -> list[tuple[Waiter, Any]]:
-        own = wait.loop.pending() if wait.loop else []
-        return [*self.network.pending(), *self.handlers.pending(), *own]
-
-    def _check_progress(self, wait: Wait, caller: ThreadState, now: float) -> float:
-        """Raises if a wait is hopeless. Otherwise returns the time of the next check."""
+    def _check_progress(self, wait: Wait, now: float) -> None:
+        """Raises if a wait is hopeless."""
         if wait.awaited is Awaited.RESPONSE or wait.is_for_node:
-            return math.inf
+            return
 
-        could_go_on = (one.is_over or one.deadline <= now for one in self._waits[:-1])
-        if caller.role is Role.THREAD and any(could_go_on):
-            caller.buries_since = min(caller.buries_since, now)
-            if now >= caller.buries_since + _BURIED_MAX:
+        thread = wait.thread
+        buried = (one for one in self._waits[:-1] if one.job is wait.job)
+        if thread.role is Role.THREAD and any(one.could_end(now) for one in buried):
+            thread.buries_since = min(thread.buries_since, now)
+            if now >= thread.buries_since + _BURIED_MAX:
                 raise Deadlock(f"this thread has held up another for {_BURIED_MAX:g} s. {_ADVICE}")
 
-        has_timers = wait.deadline < math.inf or any(one.has_timers for one in self._free_loops())
-        is_idle = not (has_timers or self._pending(wait) or (self.core and self.core.owes_answer()))
-        wait.idle_since = min(wait.idle_since, now) if is_idle else math.inf
+        wait.idle_since = math.inf if self._could_be_woken(wait) else min(wait.idle_since, now)
         if now >= wait.idle_since + _DEADLOCK_AFTER:
             raise Deadlock(f"no thread that can run will ever end this wait. {_ADVICE}")
-        return now + 1
 
-    def _poll(self, wait: Wait, timeout: float) -> None:
-        core = self.core
-        # An `async` handler that blocks keeps its loop from sending these.
-        if core and core.has_commands():
-            core.pump()
-            timeout = 0
+    def _could_be_woken(self, wait: Wait) -> bool:
+        """The code of any job may release a lock, unless its loop is blocked."""
+        if wait.deadline < math.inf or (wait.loop and wait.loop.watches):
+            return True
+        if any(loop.watches or loop.has_timers for loop in self._free_loops()):
+            return True
 
-        pending = self._pending(wait)
-        resources = [resource for _, resource in pending]
-        if wait.resource is not None:
-            resources.append(wait.resource)
-        if core:
-            resources.append(core)
-
-        # A task may have closed the response that another waits for.
-        ready = [index for index, resource in enumerate(resources) if resource.handle is None]
-        if not ready and (resources or timeout > 0):
-            ready = poll(resources, timeout)
-        self._polled_at = time.monotonic()
-
-        for index in ready:
-            if index < len(pending):
-                pending[index][0].set_result(None)
-            elif core and resources[index] is core:
-                core.pump()
-            else:
-                wait.is_resource_ready = True
+        core = self.poller.core
+        return wait.job.awaits_core() if self.handlers.is_busy or not core else core.owes_answer()
 
 
 scheduler = Scheduler()

@@ -7,6 +7,7 @@ import queue
 import sys
 import threading
 import time
+import weakref
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
@@ -14,8 +15,9 @@ from typing import Any
 from quorate_runtime import event_loop
 
 from .locks import Lock
-from .loops import Loop, SharedLoop, Waiter
-from .scheduler import Awaited, Role, ThreadState, Unwound, Wait, deadline_in, scheduler
+from .loops import Loop, SharedLoop
+from .scheduler import scheduler
+from .waits import Awaited, Role, ThreadState, Unwound, Wait, deadline_in
 
 # The private parts of these modules have no types.
 _threading: Any = threading
@@ -35,13 +37,63 @@ def install() -> None:
     _queue.SimpleQueue = _queue._PySimpleQueue
     _replace(threading.Thread, start=start, join=_join, is_alive=_is_alive)
     _replace(ThreadPoolExecutor, submit=_submit, shutdown=_shutdown)
+    _count_permits()
 
-    _replace(time, sleep=_sleep)
+    # Like a built-in function, this does not become a method when a class refers to it.
+    _replace(time, sleep=staticmethod(_sleep))
     # The blocking HTTP clients wait in this function.
     _replace(event_loop, poll=_await_response)
     _replace(SharedLoop, run_in_executor=_run_in_executor)
     _replace(ThreadLoop, run_in_executor=_run_in_executor)
-    _replace(asyncio.events._get_event_loop_policy(), _loop_factory=ThreadLoop)  # type: ignore[attr-defined]
+    set_loop_factory(ThreadLoop)
+
+
+def set_loop_factory(factory: Callable[[], asyncio.AbstractEventLoop]) -> None:
+    events: Any = asyncio.events
+    events._get_event_loop_policy()._loop_factory = factory
+
+
+def adapt_anyio(backend: Any) -> None:
+    """Ends a thread of anyio's pool once it is idle, because it would bury the others."""
+    run = backend.WorkerThread.run
+
+    def run_until_idle(thread: Any) -> None:
+        get = thread.queue.get
+        thread.queue.get = lambda **_options: get() if thread.queue.qsize() else None
+        # This keeps older versions from using the thread again.
+        thread.stopping = True
+        run(thread)
+
+    backend.WorkerThread.run = run_until_idle
+
+
+def _count_permits() -> None:
+    """Counts a semaphore's permits among the `locks` of their threads."""
+    acquire = threading.Semaphore.acquire
+    holders: weakref.WeakKeyDictionary[threading.Semaphore, list[ThreadState]]
+    holders = weakref.WeakKeyDictionary()
+
+    def acquire_counted(
+        semaphore: Any, blocking: bool = True, timeout: float | None = None
+    ) -> bool:
+        is_acquired = acquire(semaphore, blocking, timeout)
+        if is_acquired and scheduler.current.role is not Role.LOOP:
+            scheduler.current.locks += 1
+            holders.setdefault(semaphore, []).append(scheduler.current)
+        return is_acquired
+
+    def counted(release: Callable[[Any, int], None]) -> Callable[[Any, int], None]:
+        def release_counted(semaphore: Any, n: int = 1) -> None:
+            release(semaphore, n)
+            if scheduler.current in holders.get(semaphore, ()):
+                holders[semaphore].remove(scheduler.current)
+                scheduler.current.locks -= 1
+
+        return release_counted
+
+    _replace(threading.Semaphore, acquire=acquire_counted, __enter__=acquire_counted)
+    for kind in (threading.Semaphore, threading.BoundedSemaphore):
+        _replace(kind, release=counted(kind.release))
 
 
 def _replace(owner: object, **attributes: object) -> None:
@@ -59,13 +111,17 @@ def start(
     thread: threading.Thread,
     role: Role = Role.THREAD,
     is_left_behind: Callable[[], bool] = lambda: False,
+    has_timeout: bool = False,
 ) -> None:
     if thread.ident is not None:
         raise RuntimeError("threads can only be started once")
 
     def run() -> None:
         try:
-            thread.run()
+            if context := vars(thread).get("_context"):
+                context.run(thread.run)
+            else:
+                thread.run()
         except (Unwound, SystemExit):
             pass
         except BaseException:  # noqa: BLE001 - as on a real thread
@@ -73,7 +129,9 @@ def start(
         finally:
             del _threading._active[state.ident]
 
-    state = ThreadState(role, run, is_left_behind)
+    # The threads that a step has started are bound by its timeout.
+    has_timeout |= role is not Role.STEP and scheduler.current.has_timeout
+    state = ThreadState(role, run, is_left_behind, has_timeout)
     _register(thread, state)
     scheduler.start(state)
 
@@ -111,6 +169,10 @@ def _submit(
     def run() -> None:
         if not future.set_running_or_notify_cancel():
             return
+
+        # A further item of the pool has to wait for the last of its threads, as for a lock.
+        pool._running = vars(pool).get("_running", 0) + 1
+        scheduler.current.locks += pool._running >= pool._max_workers
         try:
             # This calls the pool's initializer, which may fill thread-local variables.
             pool._create_worker_context().initialize()
@@ -119,6 +181,8 @@ def _submit(
             future.set_exception(error)
         else:
             future.set_result(result)
+        finally:
+            pool._running -= 1
 
     unfinished = vars(pool).setdefault("_unfinished", set())
     unfinished.add(future)
@@ -140,7 +204,7 @@ def _run_in_executor(
     loop: Any, executor: Any, function: Callable[..., object], *args: object
 ) -> asyncio.Future[Any]:
     # The default executor is not kept, so `asyncio.run` has none to shut down on a further thread.
-    pool = executor or loop._default_executor or ThreadPoolExecutor(1, "asyncio")
+    pool = executor or loop._default_executor or ThreadPoolExecutor(thread_name_prefix="asyncio")
     return asyncio.wrap_future(pool.submit(function, *args), loop=loop)
 
 
@@ -159,7 +223,7 @@ def _await_response(resources: list[Any], timeout: float | None) -> list[int]:
 class ThreadLoop(Loop):
     """The loop of an `asyncio.run` in a thread."""
 
-    def select(self, timeout: float | None) -> list[Waiter]:
+    def select(self, timeout: float | None) -> list[event_loop.Watch]:
         if timeout == 0:
             scheduler.breathe(self)
         else:
