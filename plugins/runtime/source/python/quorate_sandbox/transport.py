@@ -1,11 +1,15 @@
 """Sends the library's requests over `wasi:http`."""
 
 import time
+from collections.abc import Callable
 
 from quorate_runtime.event_loop import suspend
 from quorate_runtime.exchange import CONNECT_ERRORS, Exchange, create_request
 
 from .library import Headers, NotConnected, Response, Timeouts
+
+# A deploy has no cluster, and makes this raise.
+check_request: Callable[[], None] = lambda: None
 
 
 class _Transfer:
@@ -32,6 +36,7 @@ class _Transfer:
 async def send(
     method: str, url: str, headers: dict[str, str], data: bytes | None, timeouts: Timeouts
 ) -> Response:
+    check_request()
     scheme, _, rest = url.partition("://")
     authority, _, target = rest.partition("/")
     fields = [(name.encode(), value.encode()) for name, value in headers.items()]
