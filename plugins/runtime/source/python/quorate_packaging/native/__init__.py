@@ -1,0 +1,1 @@
+"""Makes the native modules of Pyodide wheels fit the interpreter."""
