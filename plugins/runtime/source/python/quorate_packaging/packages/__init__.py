@@ -1,0 +1,1 @@
+"""Resolves and installs the packages of a project."""
