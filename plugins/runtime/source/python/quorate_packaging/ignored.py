@@ -6,10 +6,7 @@ js/packaging/ignored.mjs follows the same rules.
 import os
 import shutil
 import subprocess
-import sys
 import tempfile
-from collections.abc import Callable, Sequence
-from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 
 from .problems import Problem
@@ -82,26 +79,6 @@ class IgnoredFiles:
         return subprocess.run(
             line, cwd=folder, env=self._env, input=input, capture_output=True, check=False
         )
-
-
-class IgnoredModule(ModuleNotFoundError):
-    """The module exists here, but will not in the sandbox."""
-
-
-def hide_modules(folder: Path, is_left_out: Callable[[Path], bool]) -> None:
-    """Makes the import of a module that is left out fail, as it will in the sandbox."""
-
-    class Finder:
-        @staticmethod
-        def find_spec(
-            name: str, path: Sequence[str] | None, _target: object = None, /
-        ) -> ModuleSpec | None:
-            spec = PathFinder.find_spec(name, path)
-            if spec and spec.origin and is_left_out(file := Path(os.path.abspath(spec.origin))):
-                raise IgnoredModule(describe_needed(file.relative_to(folder)), name=name)
-            return None
-
-    sys.meta_path.insert(0, Finder)
 
 
 def describe_needed(file: Path) -> str:

@@ -2,8 +2,6 @@
 
 import sys
 
-RUN_OUTSIDE = "run this worker outside the sandbox, with `python`"
-
 
 class Problem(Exception):
     """The worker cannot be deployed. The message names the place and the way out."""
@@ -11,3 +9,8 @@ class Problem(Exception):
 
 def warn(message: str) -> None:
     print(f"warning: {message}", file=sys.stderr)
+
+
+def notice(message: str) -> None:
+    """Explains a wait."""
+    print(message, file=sys.stderr, flush=True)
