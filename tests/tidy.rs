@@ -90,7 +90,7 @@ const EXTERNAL: &[(&str, &[&str])] = &[
     ("arc-malachitebft-core-types", &["bft"]),
     ("ed25519-zebra", &["signing"]),
     ("lz4_flex", &["ledger"]),
-    ("flate2", &["dispatch"]),
+    ("flate2", &["dispatch", "wasm"]),
     ("libp2p", &["transport"]),
     ("libp2p-stream", &["transport"]),
     ("wasmtime", &["wasm"]),

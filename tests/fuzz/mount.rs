@@ -9,6 +9,7 @@
 #[path = "../../host/adapters/wasm/src/files/archive.rs"]
 mod archive;
 mod corpus;
+#[allow(dead_code, unused_imports, reason = "the node uses the rest")]
 #[path = "../../host/adapters/wasm/src/source.rs"]
 mod source;
 
@@ -18,6 +19,8 @@ mod error {
     pub enum AdmitError {
         #[error("{what}; {expected}")]
         BadDescription { what: String, expected: String },
+        #[error("the layers differ")]
+        LayersDiffer,
     }
 }
 mod files {
@@ -30,10 +33,12 @@ mod quota {
 use std::path::Component;
 
 use libfuzzer_sys::fuzz_target;
+use quorate_types::Digest;
+use quorate_types::layers::Layers;
 use tar::{Builder, EntryType, Header};
 
 use self::archive::{Tree, pack};
-use self::source::{Description, Source};
+use self::source::{Bundle, Description, Source};
 
 const BLOCK_BYTES: usize = 512;
 
@@ -82,6 +87,15 @@ fn seed_source() {
         ..Description::default()
     };
     let interpreter = [COMPONENT_HEADER, MODULE_SECTION, CUSTOM_SECTION].concat();
+    let layers = Layers { interpreter: Digest::of(&interpreter), packages: None }.encode();
+    let manifest =
+        Source { interpreter: &layers, description: description.clone(), archive: &archive }
+            .encode();
+    corpus::seed(
+        &Bundle { manifest: &manifest, interpreter: &interpreter, packages: None }.encode(),
+    );
+    corpus::seed(&manifest);
+
     let component = Source { interpreter: &interpreter, description, archive: &archive }.encode();
     corpus::seed(&[&component[..], CUSTOM_SECTION].concat());
     corpus::seed(&component);
@@ -89,9 +103,11 @@ fn seed_source() {
 
 /// A node compiles only the interpreter, so no code may follow the source.
 fn check_source(component: &[u8]) {
-    let Ok(Some(source)) = Source::read(component) else { return };
+    let Ok(bundle) = Bundle::read(component) else { return };
+    let component = bundle.map_or(component, |bundle| bundle.manifest);
+    let Ok(Some(source)) = Source::of_manifest(component) else { return };
     assert!(component.starts_with(source.interpreter));
-    assert!(matches!(Source::read(source.interpreter), Ok(None)), "a second source");
+    assert!(!matches!(Source::of_manifest(source.interpreter), Ok(Some(_))), "a second source");
     assert!(Source::read(&[component, MODULE_SECTION].concat()).is_err(), "code after the source");
 
     for same in [source.encode(), [component, CUSTOM_SECTION].concat()] {

@@ -3,6 +3,10 @@
 use std::io;
 use std::path::PathBuf;
 
+use quorate_types::Digest;
+
+use crate::files::FileError;
+
 /// An error from admitting a component.
 #[derive(Debug, thiserror::Error)]
 pub enum AdmitError {
@@ -231,6 +235,32 @@ pub enum AdmitError {
         /// A description of valid values.
         expected: String,
     },
+    /// A worker's file has other layers than its manifest names.
+    #[error(
+        "the interpreter or the packages in this file are not those that its manifest names; build \
+         it again with `quorate plugin build`"
+    )]
+    LayersDiffer,
+    /// A blob that a worker's manifest names cannot be fetched.
+    #[error(
+        "cannot fetch the worker's layer {digest} ({reason}); deploy its source file, or the file \
+         that `quorate plugin build` writes"
+    )]
+    LayerAbsent {
+        /// The layer.
+        digest: Digest,
+        /// The cause.
+        reason: String,
+    },
+    /// A worker's packages cannot be unpacked.
+    #[error("cannot unpack the worker's packages: {0}")]
+    Packages(FileError),
+}
+
+impl From<FileError> for AdmitError {
+    fn from(error: FileError) -> Self {
+        Self::Packages(error)
+    }
 }
 
 impl AdmitError {

@@ -1,7 +1,10 @@
-//! A worker's source, embedded in the component of its interpreter.
+//! A worker from source, as the cluster stores it and as one file.
 //!
-//! The source is the custom section `quorate:source`, which only other custom sections may follow.
-//! A signature is one of those, so it covers the source. The section holds:
+//! The cluster stores three blobs: the interpreter, the packages (see [`crate::files::packages`]) and
+//! a *manifest*. The manifest's digest identifies the version. It is a component that starts with the
+//! digests of the other two, the [`Layers`], and goes on with the custom section `quorate:source`.
+//! Only other custom sections may follow. A signature is one of those, so it covers the source and
+//! the layers. `quorate:source` holds:
 //!
 //! | Bytes | Content |
 //! |---|---|
@@ -9,21 +12,28 @@
 //! | that length | A [`Description`] in JSON. Unknown fields are ignored. |
 //! | the rest | The files, in the format of [`crate::files::archive`] |
 //!
-//! A node compiles only what precedes the section, so new source needs no compilation.
+//! A [`Bundle`] has all three in one file. It is the interpreter with two more custom sections:
+//! `quorate:packed` with the packages, if there are any, and `quorate:manifest`.
+//!
+//! Release 0.1.0 stored one blob, with the interpreter itself in place of the layers' digests.
+
+// The fuzzer includes this file by its path, which would change the default.
+#[path = "source/bundle.rs"]
+mod bundle;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_types::layers::{COMPONENT_HEADER, Layers};
 use quorate_types::text::clipped;
 use serde::{Deserialize, Serialize};
 use wasmparser::BinaryReader;
 
+pub use self::bundle::{Bundle, signed_part};
 use crate::error::AdmitError;
 use crate::files::archive::Tree;
 
 const SECTION: &str = "quorate:source";
 const CUSTOM_SECTION_ID: u8 = 0;
-/// The magic number, the version and the layer of a component.
-const HEADER: &[u8] = b"\0asm\x0d\0\x01\0";
 
 /// The facts about a worker that a node needs without running it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,10 +77,10 @@ pub struct WorkerOptions {
     pub swarms: BTreeSet<String>,
 }
 
-/// The parts of a component with a worker's source.
+/// The parts of a manifest.
 #[derive(Clone, Debug)]
 pub struct Source<'a> {
-    /// The component without the source.
+    /// The encoded [`Layers`] or, if release 0.1.0 built the worker, the interpreter itself.
     pub interpreter: &'a [u8],
     /// The description.
     pub description: Description,
@@ -86,11 +96,20 @@ fn malformed(reason: impl std::fmt::Display) -> AdmitError {
 }
 
 impl<'a> Source<'a> {
-    /// Splits a component. Returns `None` for one without source, and for bytes that are none.
+    /// Splits a manifest, or that of a bundle. Returns `None` for a component without source, and
+    /// for bytes that are no component.
     pub fn read(component: &'a [u8]) -> Result<Option<Self>, AdmitError> {
-        let Some(sections) = sections(component) else { return Ok(None) };
-        let mut rest = sections.into_iter();
-        let Some(Section { start, data, .. }) = rest.next() else { return Ok(None) };
+        Self::of_manifest(Bundle::read(component)?.map_or(component, |bundle| bundle.manifest))
+    }
+
+    /// Like [`Self::read`], for a caller that has already looked for a bundle.
+    pub(crate) fn of_manifest(component: &'a [u8]) -> Result<Option<Self>, AdmitError> {
+        let sections = sections(component).unwrap_or_default().into_iter();
+        let mut rest = sections.skip_while(|section| section.name != Some(SECTION));
+        let Some(Section { start, data, .. }) = rest.next() else {
+            let is_manifest = Layers::of(component).is_some();
+            return if is_manifest { Err(malformed("the manifest lacks it")) } else { Ok(None) };
+        };
         if rest.any(|section| section.name.is_none_or(|name| name == SECTION)) {
             return Err(malformed("it is not at the end"));
         }
@@ -113,18 +132,24 @@ impl<'a> Source<'a> {
         let description = serde_json::to_vec(&self.description).unwrap_or_default();
         let description_length = u32::try_from(description.len()).unwrap_or(u32::MAX);
 
-        let mut body = Vec::new();
-        push_length(&mut body, SECTION.len());
-        body.extend(SECTION.as_bytes());
-        body.extend(description_length.to_le_bytes());
-        body.extend(description);
-        body.extend(self.archive);
-
         let mut component = self.interpreter.to_vec();
-        component.push(CUSTOM_SECTION_ID);
-        push_length(&mut component, body.len());
-        component.extend(body);
+        let parts = [&description_length.to_le_bytes(), description.as_slice(), self.archive];
+        push_section(&mut component, SECTION, &parts);
         component
+    }
+}
+
+/// Appends a custom section whose data has these parts.
+fn push_section(component: &mut Vec<u8>, name: &str, parts: &[&[u8]]) {
+    let mut head = Vec::new();
+    push_length(&mut head, name.len());
+    head.extend(name.as_bytes());
+
+    component.push(CUSTOM_SECTION_ID);
+    push_length(component, head.len() + parts.iter().map(|part| part.len()).sum::<usize>());
+    component.extend(head);
+    for part in parts {
+        component.extend_from_slice(part);
     }
 }
 
@@ -147,19 +172,22 @@ struct Section<'a> {
     data: &'a [u8],
 }
 
-/// The top-level sections from the source on, unless the component is malformed.
+/// The top-level sections from the first of a worker's on, unless the component is malformed.
 fn sections(component: &[u8]) -> Option<Vec<Section<'_>>> {
-    let mut reader = BinaryReader::new(component.strip_prefix(HEADER)?, 0);
+    let mut reader = BinaryReader::new(component.strip_prefix(COMPONENT_HEADER)?, 0);
     let mut sections = Vec::new();
     while !reader.eof() {
-        let start = HEADER.len() + reader.current_position();
+        let start = COMPONENT_HEADER.len() + reader.current_position();
         let id = reader.read_u8().ok()?;
         let length = reader.read_var_u32().ok()? as usize;
         let mut body = BinaryReader::new(reader.read_bytes(length).ok()?, 0);
 
         let name = if id == CUSTOM_SECTION_ID { Some(body.read_string().ok()?) } else { None };
         let data = body.read_bytes(body.bytes_remaining()).ok()?;
-        if name == Some(SECTION) || !sections.is_empty() {
+        // A blob may have millions of sections before those of a worker.
+        if matches!(name, Some(SECTION | bundle::PACKAGES | bundle::MANIFEST))
+            || !sections.is_empty()
+        {
             sections.push(Section { start, name, data });
         }
     }
@@ -171,6 +199,7 @@ mod tests {
     use super::*;
     use crate::{Grant, Grants};
 
+    const HEADER: &[u8] = COMPONENT_HEADER;
     const EMPTY_ARCHIVE: &[u8] = &[0; 1024];
 
     fn source() -> Source<'static> {

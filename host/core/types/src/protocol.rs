@@ -4,6 +4,7 @@ pub mod cron;
 pub mod deployment;
 pub mod doctor;
 pub mod http;
+pub mod layers;
 pub mod namespace;
 pub mod problem;
 pub mod queue;

@@ -62,7 +62,7 @@ fn refuse(console: &SharedConsole, error: &FileError) -> ErrorCode {
         | FileError::NodeFull
         | FileError::DiskFull => ErrorCode::InsufficientSpace,
         FileError::TooManyOpen(_) | FileError::NoDescriptors => ErrorCode::Quota,
-        FileError::Archive(_) | FileError::Io(_) => ErrorCode::Io,
+        FileError::Archive(_) | FileError::Packages(_) | FileError::Io(_) => ErrorCode::Io,
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -45,59 +45,89 @@ pub enum ArchiveError {
     Malformed,
 }
 
-const NOT_REGULAR: &str =
+pub(super) const NOT_REGULAR: &str =
     "is a link or a special file; remove it, or copy the folder with `cp -rL`";
 
 /// Packs a folder. No more than the limit is read.
 pub fn pack(folder: &Path) -> Result<Vec<u8>, ArchiveError> {
-    let unreadable = |path: &Path, error| ArchiveError::Read(path.to_owned(), error);
-    if !fs::metadata(folder).map_err(|error| unreadable(folder, error))?.is_dir() {
-        return Err(ArchiveError::Entry(folder.to_owned(), "is a file; mount its folder"));
-    }
-
     let mut builder = tar::Builder::new(Vec::new());
-    for (count, entry) in (1..).zip(WalkDir::new(folder).min_depth(1).sort_by_file_name()) {
-        let entry = entry.map_err(|error| unreadable(folder, error.into()))?;
-        let path = entry.path();
-        let kind = entry.file_type();
+    for (count, entry) in (1..).zip(walk(folder)?) {
         if count > ENTRIES_MAX {
             return Err(ArchiveError::TooManyEntries);
         }
-        if !kind.is_file() && !kind.is_dir() {
-            return Err(ArchiveError::Entry(path.to_owned(), NOT_REGULAR));
-        }
 
-        let name = normalized(path.strip_prefix(folder).unwrap_or(path))?;
-        append(&mut builder, &name, path, kind.is_dir())
-            .map_err(|error| unreadable(path, error))?;
+        entry?.append_to(&mut builder, BLOB_BYTES_MAX)?;
         if (builder.get_ref().len() + 2 * BLOCK_BYTES) as u64 > BLOB_BYTES_MAX {
             return Err(ArchiveError::TooLarge);
         }
     }
-    builder.into_inner().map_err(|error| unreadable(folder, error))
+    builder.into_inner().map_err(|error| ArchiveError::Read(folder.to_owned(), error))
 }
 
-fn append(
-    builder: &mut tar::Builder<Vec<u8>>,
-    name: &Path,
-    path: &Path,
+/// A file or a directory that an archive may have.
+pub(super) struct FolderEntry {
+    path: PathBuf,
+    /// The path in the archive.
+    name: PathBuf,
     is_dir: bool,
-) -> io::Result<()> {
-    let mut content = Vec::new();
-    if !is_dir {
-        File::open(path)?.take(BLOB_BYTES_MAX).read_to_end(&mut content)?;
+}
+
+/// Lists a folder in the order of its archive.
+pub(super) fn walk(
+    folder: &Path,
+) -> Result<impl Iterator<Item = Result<FolderEntry, ArchiveError>>, ArchiveError> {
+    let unreadable = move |error| ArchiveError::Read(folder.to_owned(), error);
+    if !fs::metadata(folder).map_err(unreadable)?.is_dir() {
+        return Err(ArchiveError::Entry(folder.to_owned(), "is a file; mount its folder"));
     }
 
-    let mut header = Header::new_gnu();
-    header.set_entry_type(if is_dir { EntryType::Directory } else { EntryType::Regular });
-    header.set_mode(if is_dir { 0o755 } else { 0o644 });
-    header.set_mtime(MODIFIED.as_secs());
-    header.set_size(content.len() as u64);
-    builder.append_data(&mut header, name, content.as_slice())
+    let entries = WalkDir::new(folder).min_depth(1).sort_by_file_name().into_iter();
+    Ok(entries.map(move |entry| {
+        let entry = entry.map_err(|error| unreadable(error.into()))?;
+        let kind = entry.file_type();
+        let path = entry.into_path();
+        if !kind.is_file() && !kind.is_dir() {
+            return Err(ArchiveError::Entry(path, NOT_REGULAR));
+        }
+
+        let name = normalized(path.strip_prefix(folder).unwrap_or(&path))?;
+        Ok(FolderEntry { path, name, is_dir: kind.is_dir() })
+    }))
+}
+
+impl FolderEntry {
+    /// Appends the entry with at most `bytes_max` of its content, and returns that length.
+    pub(super) fn append_to(
+        &self,
+        builder: &mut tar::Builder<impl io::Write>,
+        bytes_max: u64,
+    ) -> Result<u64, ArchiveError> {
+        let unreadable = |error| ArchiveError::Read(self.path.clone(), error);
+        let mut content = Vec::new();
+        if !self.is_dir {
+            let file = File::open(&self.path).map_err(unreadable)?;
+            file.take(bytes_max).read_to_end(&mut content).map_err(unreadable)?;
+        }
+
+        let mut header = Header::new_gnu();
+        header.set_entry_type(if self.is_dir { EntryType::Directory } else { EntryType::Regular });
+        header.set_mode(if self.is_dir { 0o755 } else { 0o644 });
+        header.set_mtime(MODIFIED.as_secs());
+        header.set_size(content.len() as u64);
+        builder.append_data(&mut header, &self.name, content.as_slice()).map_err(unreadable)?;
+        Ok(content.len() as u64)
+    }
+}
+
+/// Creates a file with the content and the time that it has in an archive.
+pub(super) fn create_file(path: &Path, mut content: impl io::Read) -> io::Result<()> {
+    let mut file = File::create_new(path)?;
+    io::copy(&mut content, &mut file)?;
+    file.set_modified(UNIX_EPOCH + MODIFIED)
 }
 
 /// Checks an entry's path, and removes each `.` from it.
-fn normalized(path: &Path) -> Result<PathBuf, ArchiveError> {
+pub(super) fn normalized(path: &Path) -> Result<PathBuf, ArchiveError> {
     let refuse = |reason| Err(ArchiveError::Entry(path.to_owned(), reason));
     if path.as_os_str().len() > PATH_BYTES_MAX
         || path.iter().count() > DEPTH_MAX
@@ -198,11 +228,7 @@ impl<'a> Tree<'a> {
         for (path, content) in &self.0 {
             match content {
                 None => fs::create_dir(dir.join(path))?,
-                Some(content) => {
-                    let mut file = File::create_new(dir.join(path))?;
-                    file.write_all(content)?;
-                    file.set_modified(UNIX_EPOCH + MODIFIED)?;
-                }
+                Some(content) => create_file(&dir.join(path), *content)?,
             }
         }
         Ok(())

@@ -27,8 +27,10 @@ const TMP_BYTES_DEFAULT: u64 = 64 << 20;
 const TMP_DIR: &str = "tmp";
 /// The path at which a worker from source sees its files.
 pub(crate) const SOURCE_PATH: &str = "/app";
+/// The path at which it sees its packages.
+pub(crate) const PACKAGES_PATH: &str = "/quorate";
 
-/// Files and directories that an instance may have open, as macOS allows a process by default.
+/// Files and directories that an attempt may have open, as macOS allows a process by default.
 const OPEN_MAX: usize = 256;
 
 struct Mounted {
@@ -99,15 +101,16 @@ impl AgentFiles {
         tokio::task::spawn_blocking(unpack).await.map_err(io::Error::from)?
     }
 
-    /// Prepares the directories of a new instance.
+    /// Prepares the directories of a new instance. `code` has a worker's own folders, by path.
     pub(crate) async fn open(
         self: &Arc<Self>,
         may_write: bool,
-        source: Option<Arc<Unpacked>>,
+        code: Vec<(&'static str, Arc<Unpacked>)>,
     ) -> Result<InstanceFiles, FileError> {
         let mut files = InstanceFiles {
             agent: Arc::clone(self),
-            source,
+            code,
+            open_max: OPEN_MAX,
             quota: None,
             open: Vec::new(),
             descriptors: self.store.descriptors(),
@@ -177,7 +180,9 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 /// The files of one instance.
 pub(crate) struct InstanceFiles {
     agent: Arc<AgentFiles>,
-    source: Option<Arc<Unpacked>>,
+    /// A worker's source and packages, with their paths in the guest.
+    code: Vec<(&'static str, Arc<Unpacked>)>,
+    open_max: usize,
     /// `None` if the instance can write nowhere.
     quota: Option<SharedQuota>,
     /// A stream keeps its file open after the descriptor is gone.
@@ -187,7 +192,17 @@ pub(crate) struct InstanceFiles {
 
 impl InstanceFiles {
     fn preopen_count(&self) -> usize {
-        self.agent.preopen_count() + usize::from(self.source.is_some())
+        self.agent.preopen_count() + self.code.len()
+    }
+
+    /// Gives the instance the space, the entries and the open files of this many attempts. A lower
+    /// limit removes nothing, and only refuses further growth.
+    pub(crate) fn scale_to(&mut self, attempts: usize) {
+        let attempts = attempts.max(1);
+        self.open_max = OPEN_MAX.saturating_mul(attempts);
+        if let Some(quota) = &self.quota {
+            quota.lock().attempts = attempts as u64;
+        }
     }
 
     /// Adds the mounts, `/tmp` and `/`. Go takes the first directory as its working directory.
@@ -203,8 +218,8 @@ impl InstanceFiles {
                 None => context.preopened_dir(content.dir.path(), path, FsPerms::ReadOnly),
             }?;
         }
-        if let Some(source) = &self.source {
-            context.preopened_dir(source.dir.path(), SOURCE_PATH, FsPerms::ReadOnly)?;
+        for (path, content) in &self.code {
+            context.preopened_dir(content.dir.path(), path, FsPerms::ReadOnly)?;
         }
         if let Some(dir) = scratch.filter(|_dir| self.agent.has_tmp()) {
             context.preopened_dir(dir.join(TMP_DIR), TMP_PATH, FsPerms::ReadWrite)?;
@@ -222,8 +237,8 @@ impl InstanceFiles {
     /// Reserves a descriptor for a file that is about to be opened.
     pub(crate) fn admit_open(&mut self) -> Result<(), FileError> {
         self.open.retain(|file| file.strong_count() > 0);
-        if self.open.len() >= OPEN_MAX {
-            return Err(FileError::TooManyOpen(OPEN_MAX));
+        if self.open.len() >= self.open_max {
+            return Err(FileError::TooManyOpen(self.open_max));
         }
 
         let held = self.open.len().max(self.preopen_count());
@@ -260,6 +275,8 @@ impl InstanceFiles {
 
 impl Drop for InstanceFiles {
     fn drop(&mut self) {
+        self.scale_to(1);
+
         // A copy may have lost files, which is not charged.
         let is_reusable =
             |quota: &SharedQuota| !self.agent.has_copies() && !quota.lock().is_touched();

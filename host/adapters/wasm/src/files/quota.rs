@@ -58,9 +58,11 @@ impl Growth {
 
 pub(crate) struct Quota {
     dir: Directory,
-    /// The space that the instance may add to its initial files.
+    initial: Usage,
+    /// The space that each attempt may add to the instance's initial files.
     tmp_bytes: u64,
-    limit: Usage,
+    /// The attempts that share the instance.
+    pub(super) attempts: u64,
     /// An upper bound on the usage.
     charged: Usage,
     reserved_bytes: u64,
@@ -73,12 +75,11 @@ pub(crate) struct Quota {
 
 impl Quota {
     pub(super) fn new(dir: Directory, initial: Usage, tmp_bytes: u64) -> Self {
-        let added =
-            Usage { bytes: tmp_bytes.saturating_add(TOLERANCE_BYTES), entries: ENTRIES_MAX };
         Self {
             dir,
+            initial,
             tmp_bytes,
-            limit: initial.plus(added),
+            attempts: 1,
             charged: initial,
             reserved_bytes: initial.bytes,
             open_files: Vec::new(),
@@ -91,6 +92,18 @@ impl Quota {
         &self.dir
     }
 
+    /// What the instance may add to its initial files.
+    const fn allowance(&self) -> Usage {
+        Usage {
+            bytes: self.tmp_bytes.saturating_mul(self.attempts),
+            entries: ENTRIES_MAX.saturating_mul(self.attempts),
+        }
+    }
+
+    const fn limit(&self) -> Usage {
+        self.initial.plus(self.allowance()).plus(Usage { bytes: TOLERANCE_BYTES, entries: 0 })
+    }
+
     /// Whether the instance has ever tried to add anything.
     pub(super) const fn is_touched(&self) -> bool {
         self.is_touched
@@ -100,22 +113,22 @@ impl Quota {
         self.is_touched = true;
         self.has_grown = true;
         let charged = self.charged.plus(growth.bound());
-        if charged.bytes <= self.reserved_bytes && charged.entries <= self.limit.entries {
+        if charged.bytes <= self.reserved_bytes && charged.entries <= self.limit().entries {
             self.charged = charged;
             return Ok(());
         }
 
         let used = self.measure()?;
         let needed = used.plus(growth.bound());
-        if needed.entries > self.limit.entries {
-            return Err(FileError::TooManyFiles(ENTRIES_MAX));
+        if needed.entries > self.limit().entries {
+            return Err(FileError::TooManyFiles(self.allowance().entries));
         }
-        if needed.bytes > self.limit.bytes {
-            return Err(FileError::TmpFull(self.tmp_bytes));
+        if needed.bytes > self.limit().bytes {
+            return Err(FileError::TmpFull(self.allowance().bytes));
         }
 
         let headroom = (used.bytes / 4).max(HEADROOM_BYTES_MIN);
-        let reserved_bytes = needed.bytes.saturating_add(headroom).min(self.limit.bytes);
+        let reserved_bytes = needed.bytes.saturating_add(headroom).min(self.limit().bytes);
         self.dir.reserve(used.bytes, reserved_bytes - used.bytes)?;
         self.reserved_bytes = reserved_bytes;
         self.charged = needed;
@@ -132,8 +145,8 @@ impl Quota {
 
         let next = self.charged.plus(Usage { bytes: self.tmp_bytes / 2, entries: ENTRIES_MAX / 2 });
         self.dir.keep_while_idle(self.reserved_bytes)
-            && next.bytes <= self.limit.bytes
-            && next.entries <= self.limit.entries
+            && next.bytes <= self.limit().bytes
+            && next.entries <= self.limit().entries
     }
 
     fn measure(&self) -> Result<Usage, FileError> {
@@ -192,6 +205,22 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn quota_grows_with_the_attempts() {
+        let root = tempfile::tempdir().expect("a folder");
+        let store = crate::files::FileStore::new(root.path().join("files"), 64 << 20);
+        let dir = store.create_directory().expect("created");
+        let mut quota = Quota::new(dir, Usage::default(), 1 << 20);
+
+        let alone = quota.charge(Growth::Bytes(3 << 20));
+        assert!(matches!(alone, Err(FileError::TmpFull(bytes)) if bytes == 1 << 20));
+
+        quota.attempts = 3;
+        assert!(quota.charge(Growth::Bytes(3 << 20)).is_ok());
+        let shared = quota.charge(Growth::Bytes(4 << 20));
+        assert!(matches!(shared, Err(FileError::TmpFull(bytes)) if bytes == 3 << 20));
+    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn other_agents_run_during_a_long_measurement() {

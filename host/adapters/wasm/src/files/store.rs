@@ -15,6 +15,7 @@ use quorate_types::Digest;
 use rustix::process::{Resource, getrlimit};
 
 use super::archive::{ArchiveError, Tree};
+use super::packages::{self, PackagesError};
 use crate::memory::budget::{MemoryBudget, Reservation};
 
 /// The unit in which file systems commonly allocate space.
@@ -55,6 +56,9 @@ pub enum FileError {
     /// A mount's blob is invalid.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
+    /// The blob of a worker's packages is invalid.
+    #[error(transparent)]
+    Packages(#[from] PackagesError),
     /// The file system has failed.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -87,9 +91,13 @@ pub struct FileStore {
     /// Created at first use, by when the node has raised its limit.
     descriptors: OnceLock<Arc<MemoryBudget>>,
     mounts: Mutex<BTreeMap<Digest, Weak<Unpacked>>>,
+    packages: Mutex<BTreeMap<Digest, PackagesSlot>>,
 }
 
-/// A mount on this node's disk, which all deployments with its digest share.
+/// Locked while its packages are unpacked, so that only those who need them wait.
+type PackagesSlot = Arc<Mutex<Weak<Unpacked>>>;
+
+/// A folder on this node's disk, which all deployments with its digest share.
 pub struct Unpacked {
     pub(super) dir: Directory,
     pub(super) usage: Usage,
@@ -103,8 +111,13 @@ impl FileStore {
             remove(&entry.path());
         }
 
-        let space = MemoryBudget::new(bytes_max);
-        Arc::new(Self { root, space, descriptors: OnceLock::new(), mounts: Mutex::default() })
+        Arc::new(Self {
+            root,
+            space: MemoryBudget::new(bytes_max),
+            descriptors: OnceLock::new(),
+            mounts: Mutex::default(),
+            packages: Mutex::default(),
+        })
     }
 
     /// Creates a store in the system's temporary directory, which only the disk limits.
@@ -134,6 +147,30 @@ impl FileStore {
         let mut mounts = self.mounts.lock();
         mounts.retain(|_digest, mount| mount.strong_count() > 0);
         mounts.insert(digest, Arc::downgrade(&unpacked));
+        Ok(unpacked)
+    }
+
+    /// Returns a worker's packages. Calls `fetch` for their blob unless they are unpacked. Blocks.
+    pub(crate) fn packages<B: AsRef<[u8]>, E: From<FileError>>(
+        self: &Arc<Self>,
+        digest: Digest,
+        fetch: impl FnOnce() -> Result<B, E>,
+    ) -> Result<Arc<Unpacked>, E> {
+        let slot = {
+            let mut slots = self.packages.lock();
+            // A slot without other references is not locked.
+            slots.retain(|_digest, it| Arc::strong_count(it) > 1 || it.lock().strong_count() > 0);
+            Arc::clone(slots.entry(digest).or_default())
+        };
+        let mut slot = slot.lock();
+        if let Some(unpacked) = slot.upgrade() {
+            return Ok(unpacked);
+        }
+
+        let blob = fetch()?;
+        let dir = self.create_directory().map_err(FileError::Io)?;
+        let unpacked = Arc::new(packages::unpack(blob.as_ref(), dir)?);
+        *slot = Arc::downgrade(&unpacked);
         Ok(unpacked)
     }
 
