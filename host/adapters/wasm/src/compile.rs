@@ -1,9 +1,9 @@
-//! Compiles components on a background thread, with a timeout for the caller.
+//! Compiles components on background threads, with a timeout for the caller.
 //!
-//! Each engine has one thread that compiles components in turn and merges concurrent requests for
-//! the same digest. The thread uses a subprocess if one is configured (`subprocess`). Otherwise it
-//! compiles in-process. Either way it finishes even after the caller has timed out. Results are
-//! cached in memory and on disk (`cache`).
+//! Each component gets a thread, and concurrent requests for the same digest are merged. Large and
+//! small components take turns separately (`turns`). The thread uses a subprocess if one is configured
+//! (`subprocess`). Otherwise it compiles in-process. Either way it finishes even after the caller has
+//! timed out. Results are cached in memory and on disk (`cache`).
 //!
 //! All code that runs work is optimized. Unoptimized code would be ready in a third of the time,
 //! but its frames are so much larger that ordinary programs overflow their stacks.
@@ -11,10 +11,11 @@
 pub(crate) mod cache;
 pub(crate) mod code;
 pub(crate) mod subprocess;
+mod turns;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -27,13 +28,14 @@ use wasmtime::Engine;
 use crate::compile::cache::{CompileCache, EngineKey};
 use crate::compile::code::Code;
 use crate::compile::subprocess::{CompileError, CompileRequest, CompilerCommand, STACK_BYTES};
+use crate::compile::turns::Turns;
 use crate::engine::{self, CompileMode, Metering};
 use crate::error::AdmitError;
 use crate::limits::COMPILE_TIME_HOT_MAX;
 use crate::trap::reason;
 
-/// Queue capacity. A node prepares one policy swap at a time and starts a handful of agents, so
-/// further requests are rejected as a flood.
+/// The components that are compiled or wait for a turn. A node prepares one policy swap at a time and
+/// starts a handful of agents, so further requests are rejected as a flood.
 const WAITING_MAX: usize = 16;
 
 /// Capacity of the in-memory LRU cache: several times the active, canary and shadow versions of
@@ -94,7 +96,6 @@ impl std::ops::Add for CompileCounts {
 pub(crate) struct Compiler {
     state: Arc<CompileState>,
     counts: Mutex<CompileCounts>,
-    jobs: Mutex<Option<SyncSender<Job>>>,
 }
 
 struct CachedComponent {
@@ -102,7 +103,7 @@ struct CachedComponent {
     component: Code,
 }
 
-/// State shared between the compiler thread and its callers.
+/// State shared between the compiler threads and their callers.
 struct CompileState {
     engine: Engine,
     metering: Metering,
@@ -115,6 +116,9 @@ struct CompileState {
     disk: Option<Arc<CompileCache>>,
     cached: Mutex<VecDeque<CachedComponent>>,
     waiters: Mutex<BTreeMap<Digest, Vec<SyncSender<CompileResult>>>>,
+    /// An interpreter takes minutes, which must not delay a component that takes a second.
+    large_turns: Turns,
+    small_turns: Turns,
 }
 
 impl Compiler {
@@ -133,8 +137,10 @@ impl Compiler {
             disk,
             cached: Mutex::default(),
             waiters: Mutex::default(),
+            large_turns: Turns::default(),
+            small_turns: Turns::default(),
         };
-        Self { state: Arc::new(state), counts: Mutex::default(), jobs: Mutex::default() }
+        Self { state: Arc::new(state), counts: Mutex::default() }
     }
 
     /// Sets the subprocess command. Only the first call has an effect.
@@ -222,33 +228,19 @@ impl Compiler {
             answer.try_send(Ok(component)).ok();
             return Ok(());
         }
-        match self.jobs()?.try_send(Job { digest, wasm: wasm.to_vec(), is_large }) {
-            Ok(()) => {
-                waiters.insert(digest, vec![answer]);
-                Ok(())
-            }
-            Err(TrySendError::Full(_job) | TrySendError::Disconnected(_job)) => {
-                Err(AdmitError::CompilerBusy { waiting: WAITING_MAX })
-            }
-        }
-    }
-
-    fn jobs(&self) -> Result<SyncSender<Job>, AdmitError> {
-        let mut jobs = self.jobs.lock();
-        if let Some(jobs) = jobs.as_ref() {
-            return Ok(jobs.clone());
+        if waiters.len() >= WAITING_MAX {
+            return Err(AdmitError::CompilerBusy { waiting: WAITING_MAX });
         }
 
-        let (sender, receiver) = sync_channel(WAITING_MAX);
+        let job = Job { digest, wasm: wasm.to_vec(), is_large };
         let state = Arc::clone(&self.state);
         let thread = std::thread::Builder::new().name("quorate-compile".to_owned());
-        thread.stack_size(STACK_BYTES).spawn(move || state.run_jobs(&receiver)).map_err(
-            |error| {
-                let reason = format!("cannot spawn the compiler thread ({error})");
-                AdmitError::DoesNotCompile { reason }
-            },
-        )?;
-        Ok(jobs.insert(sender).clone())
+        thread.stack_size(STACK_BYTES).spawn(move || state.run(&job)).map_err(|error| {
+            let reason = format!("cannot spawn the compiler thread ({error})");
+            AdmitError::DoesNotCompile { reason }
+        })?;
+        waiters.insert(digest, vec![answer]);
+        Ok(())
     }
 }
 
@@ -273,19 +265,19 @@ fn wait(
 }
 
 impl CompileState {
-    /// Runs jobs until the compiler is dropped.
-    fn run_jobs(&self, jobs: &Receiver<Job>) {
-        while let Ok(job) = jobs.recv() {
-            let result = self.compile_shared(&job);
-            if let Ok(component) = &result {
-                self.insert(job.digest, component);
-            }
+    fn run(&self, job: &Job) {
+        let turns = if job.is_large { &self.large_turns } else { &self.small_turns };
+        let turn = turns.take();
+        let result = self.compile_shared(job);
+        drop(turn);
+        if let Ok(component) = &result {
+            self.insert(job.digest, component);
+        }
 
-            let waiting = self.waiters.lock().remove(&job.digest).unwrap_or_default();
-            for answer in waiting {
-                // A caller that timed out finds the result in the cache on its next request.
-                answer.try_send(result.clone()).ok();
-            }
+        let waiting = self.waiters.lock().remove(&job.digest).unwrap_or_default();
+        for answer in waiting {
+            // A caller that timed out finds the result in the cache on its next request.
+            answer.try_send(result.clone()).ok();
         }
     }
 
@@ -415,6 +407,39 @@ mod tests {
         );
         let order = fs::read_to_string(folder.path().join("order")).expect("read the request");
         assert_eq!(order, "1000-1\n", "the compiler has a CPU limit");
+    }
+
+    #[test]
+    fn other_components_compile_while_a_large_one_does() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let at = |name: &str| folder.path().join(name);
+        let metering = Metering { fuel: true, epoch: false, unwind: false, bounds: false };
+        let engine = engine::compiling(metering, CompileMode::Serial).expect("an engine");
+        let wasm = wat::parse_str("(component (core module (func)))").expect("valid text");
+        let code = engine.precompile_component(&wasm).expect("compile");
+        fs::write(at("answer"), [&[0], &code[..]].concat()).expect("written");
+        let made = std::process::Command::new("mkfifo").arg(at("gate")).status();
+        assert!(made.expect("mkfifo runs").success());
+
+        // A fake compiler that, given `slow`, waits until the test closes the pipe.
+        let script = "cd $0; if grep -qa slow; then cat gate; fi; cat answer";
+        let arguments = ["-c".into(), script.into(), folder.path().into()].to_vec();
+        let compiler = Compiler::new((&engine, metering), Duration::from_secs(60), None);
+        compiler.set_program(CompilerCommand { path: "/bin/sh".into(), arguments });
+        let compile = |wasm: &[u8], cost| compiler.compile((Digest::of(wasm), wasm), cost).is_ok();
+
+        std::thread::scope(|scope| {
+            let slow = scope.spawn(|| compile(b"slow", u64::MAX));
+            // This returns once the compiler has opened the other end.
+            let gate = fs::File::create(at("gate")).expect("the pipe");
+
+            assert!(compile(b"small", 0));
+            assert!(compile(b"large", u64::MAX));
+            assert!(!slow.is_finished());
+
+            drop(gate);
+            assert!(slow.join().expect("no panic"));
+        });
     }
 
     #[test]

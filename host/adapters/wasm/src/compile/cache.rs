@@ -44,8 +44,8 @@ const FILES_MAX: usize = 256;
 /// interpreter compiles to a few hundred megabytes.
 const BYTES_MAX: u64 = 2 << 30;
 
-/// Limit on one file. Native code is a few times larger than its component (at most 32 MiB).
-const FILE_BYTES_MAX: u64 = 256 << 20;
+/// Limit on one file. Native code is a few times larger than its component (at most 64 MiB).
+const FILE_BYTES_MAX: u64 = 512 << 20;
 
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Another node holds the directory's lock only while it reads or writes the key.
