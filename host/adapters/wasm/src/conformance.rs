@@ -16,6 +16,7 @@ mod run;
 
 use serde::Serialize;
 
+use quorate_types::layers::Layers;
 use quorate_types::text::error_chain;
 
 use crate::agent::Shape;
@@ -35,7 +36,9 @@ pub use balancer::{check_balancer, pick_fuel, smoke_test};
 pub use failure::{check_failure, smoke_test_failure};
 pub use nodes::{answers, check_nodes};
 pub use policy::SmokeTestError;
-pub use run::{LocalRun, Machine, run_agent};
+pub use run::{LocalRun, Machine, run_agent, run_interpreter};
+
+pub use crate::agent::SharedFolder;
 
 /// The result of one conformance check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -66,6 +69,10 @@ pub fn world_of(component: &[u8]) -> Result<World, AdmitError> {
 
 /// Returns the world that a component's exports belong to. The error lists an agent's shapes.
 pub fn exported_world(component: &[u8]) -> Result<World, AdmitError> {
+    if Layers::of(component).is_some() {
+        return Ok(World::Agent);
+    }
+
     let outline = ComponentInfo::read(component)?;
     let exports = |name| outline.exports.iter().any(|export| same_contract(export, name));
     match Shape::of(&outline) {

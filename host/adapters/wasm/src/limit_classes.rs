@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::agent::layers::{LayerStore, StoredWorker};
 use crate::agent::{AgentComponent, AgentHost, Grants, PROGRAM_NAME};
 use crate::compile::CompileCounts;
 use crate::compile::cache::CompileCache;
@@ -13,6 +14,7 @@ use crate::memory::budget::MemoryBudget;
 use crate::policy::failure::FailureComponent;
 use crate::policy::host::{PolicyComponent, PolicyHost};
 use crate::policy::world::PolicyWorld;
+use crate::source::Bundle;
 
 impl Class {
     /// Returns a policy's class: `hot` if it fits those limits, otherwise `interpreted`.
@@ -20,9 +22,10 @@ impl Class {
         Ok(classify(component, &policy_shapes())?.0)
     }
 
-    /// Returns an agent's class.
+    /// Returns an agent's class. That of a worker from source is its interpreter's.
     pub fn of_agent(component: &[u8]) -> Result<Self, AdmitError> {
-        Ok(classify(component, &agent_shapes())?.0)
+        let code = Bundle::read(component)?.map_or(component, |bundle| bundle.interpreter);
+        Ok(classify(code, &agent_shapes())?.0)
     }
 }
 
@@ -192,10 +195,38 @@ impl AgentHosts {
         grants: Grants,
         name: &str,
     ) -> Result<Arc<AgentComponent>, AdmitError> {
-        match Class::of_agent(component)? {
-            Class::Hot => self.hot.admit_named(component, grants, name),
-            Class::Interpreted => self.interpreted.admit_named(component, grants, name),
+        self.admit_stored(component, grants, name, None)
+    }
+
+    /// Like [`Self::admit_named`], where the component may be a manifest whose layers `store` has.
+    pub fn admit_stored(
+        &self,
+        component: &[u8],
+        grants: Grants,
+        name: &str,
+        store: Option<LayerStore<'_>>,
+    ) -> Result<Arc<AgentComponent>, AdmitError> {
+        let Some(worker) = StoredWorker::read(component, store)? else {
+            return self.host_of(component)?.admit_component(component, grants, name);
+        };
+
+        for host in [&self.interpreted, &self.hot] {
+            if let Some(interpreter) = host.find_interpreter(&worker) {
+                return host.admit_worker(worker, interpreter, grants);
+            }
         }
+
+        let bytes = worker.interpreter()?;
+        let host = self.host_of(&bytes)?;
+        let interpreter = host.load_interpreter(&worker, &bytes)?;
+        host.admit_worker(worker, interpreter, grants)
+    }
+
+    fn host_of(&self, code: &[u8]) -> Result<&AgentHost, AdmitError> {
+        Ok(match classify(code, &agent_shapes())?.0 {
+            Class::Hot => &self.hot,
+            Class::Interpreted => &self.interpreted,
+        })
     }
 
     /// Returns compile and cache hit counts over all classes, deployed agents included.

@@ -6,6 +6,7 @@ pub(crate) mod agent_logs;
 mod component_cache;
 mod deployed;
 mod hosted_agent;
+mod layers;
 mod leadership;
 pub(crate) mod local_agents;
 pub(crate) mod local_run;

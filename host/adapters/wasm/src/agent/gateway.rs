@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `/v1/…` | The HTTP API, as a worker of the deployment's namespace, within the grants |
 //! | `GET /sandbox/files/PATH` | Reads a file of the source |
+//! | `GET /sandbox/packages/PATH` | Reads a file of the packages |
 //!
 //! A deployment of release 0.1.0 carries a library that runs its jobs itself, instead of importing
 //! `quorate:worker/core`. The input of its task is the lease in the worker protocol, and it reports
@@ -16,6 +17,7 @@
 //! | `POST /sandbox/output` | Sends the body as the next part of the current call's reply |
 //! | `GET /sandbox/notice` | Waits, and answers `cancel` when the work has ended, or `drain` when the node hands its work over. With `?after=drain`, only the former. |
 
+mod files;
 mod permissions;
 mod redaction;
 
@@ -34,11 +36,12 @@ use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::service::{BorrowedFuture, Source};
 use tokio::sync::watch;
 
+use self::files::WorkerFiles;
 use super::env::AgentEnv;
 use super::grants::Grants;
+use super::host::WorkerSource;
 use super::output::Output;
 use super::redact::Redactor;
-use crate::files::archive::Tree;
 
 /// The interval at which a request for a notice checks whether the node is drained.
 const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -57,7 +60,7 @@ pub(super) struct CurrentWork {
 pub(super) struct Gateway {
     env: Arc<dyn AgentEnv>,
     grants: Grants,
-    archive: Bytes,
+    files: WorkerFiles,
     redactor: Arc<Redactor>,
     work: Mutex<Option<CurrentWork>>,
 }
@@ -66,10 +69,10 @@ impl Gateway {
     pub(super) fn new(
         env: Arc<dyn AgentEnv>,
         grants: Grants,
-        archive: Bytes,
+        source: &WorkerSource,
         redactor: Arc<Redactor>,
     ) -> Self {
-        Self { env, grants, archive, redactor, work: Mutex::default() }
+        Self { env, grants, files: WorkerFiles::of(source), redactor, work: Mutex::default() }
     }
 
     pub(super) fn serves(url: &str) -> bool {
@@ -122,13 +125,8 @@ impl Gateway {
                 let notice = self.next_notice(work, query == "after=drain").await;
                 response(StatusCode::OK, Bytes::from_static(notice.as_bytes()))
             }
-            (method, _) => {
-                let file = route.strip_prefix("files/").filter(|_path| method == "GET");
-                match file.and_then(|path| self.read_file(path)) {
-                    Some(content) => response(StatusCode::OK, content),
-                    None => response(StatusCode::NOT_FOUND, Bytes::from_static(b"not found")),
-                }
-            }
+            ("GET", _) => self.files.get(route).await?.unwrap_or_else(not_found),
+            _ => not_found(),
         })
     }
 
@@ -145,11 +143,6 @@ impl Gateway {
             _closed = wanted.changed() => "cancel",
             () = drained, if !knows_of_drain => "drain",
         }
-    }
-
-    fn read_file(&self, path: &str) -> Option<Bytes> {
-        let content = Tree::read(&self.archive).ok()?.file(path.as_ref())?;
-        Some(self.archive.slice_ref(content))
     }
 }
 
@@ -172,6 +165,10 @@ async fn write_output(work: Option<CurrentWork>, part: &[u8]) -> EgressResponse 
         Ok(()) => response(StatusCode::NO_CONTENT, Bytes::new()),
         Err(error) => refuse(StatusCode::PAYLOAD_TOO_LARGE, &error.to_string()),
     }
+}
+
+fn not_found() -> EgressResponse {
+    response(StatusCode::NOT_FOUND, Bytes::from_static(b"not found"))
 }
 
 fn refusal(status: StatusCode, reason: &str) -> EgressResponse {

@@ -1,9 +1,11 @@
 //! Agent admission, and the engine and limits that the agents of one class share.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use quorate_types::deployment::{DeploymentSpec, SourceVersion};
 use quorate_types::{CapabilitySet, Digest};
 use tokio::sync::OnceCell;
@@ -12,16 +14,18 @@ use wasmtime::{Engine, Store};
 use super::console::LogLimit;
 use super::env::{AgentEnv, NoEnv};
 use super::grants::{CORE, Grant, Grants};
+use super::layers::{Interpreter, LoadedLayers, StoredWorker};
 use super::shape::{Entry, Linked, Shape};
 use super::state::AgentState;
 use crate::agent::bindings::exports::quorate::agent::working;
 use crate::compile::cache::CompileCache;
+use crate::compile::code::Code;
 use crate::compile::subprocess::CompilerCommand;
 use crate::compile::{CompileCounts, Compiler};
 use crate::contract::same_contract;
 use crate::engine::{self, CompileMode};
 use crate::error::{AdmitError, HostError};
-use crate::files::{SOURCE_PATH, Unpacked};
+use crate::files::{AgentFiles, FileError, InstanceFiles, PACKAGES_PATH, SOURCE_PATH, Unpacked};
 use crate::inspect::ComponentInfo;
 use crate::limits::{
     AgentLimits, CAPABILITIES_MAX, LOCK_HANDLES_MAX, NAME_BYTES_MAX, SUBSCRIPTIONS_MAX,
@@ -42,6 +46,8 @@ const TRIAL_SLICES: u64 = 1_000;
 pub struct AgentHost {
     shared: Arc<AgentRuntime>,
     compiler: Compiler,
+    /// The interpreters of the workers that are admitted.
+    interpreters: Mutex<BTreeMap<Digest, Weak<Interpreter>>>,
 }
 
 pub(crate) struct AgentRuntime {
@@ -68,6 +74,7 @@ pub struct AgentComponent {
 pub(super) struct WorkerSource {
     pub(super) description: Description,
     pub(super) archive: Bytes,
+    pub(super) layers: LoadedLayers,
     /// False for release 0.1.0, whose library runs its jobs itself.
     pub(super) imports_core: bool,
     /// The files on this node's disk, from the first instance on.
@@ -102,7 +109,8 @@ impl AgentHost {
         };
         let ticker = engine::ticker(&engine, period);
         let compiler = Compiler::new((&engine, metering), limits.shape.compile_time_max, cache);
-        Ok(Self { compiler, shared: Arc::new(AgentRuntime { engine, limits, memory, ticker }) })
+        let shared = Arc::new(AgentRuntime { engine, limits, memory, ticker });
+        Ok(Self { shared, compiler, interpreters: Mutex::default() })
     }
 
     /// Compiles components in a subprocess that runs `program`.
@@ -136,52 +144,145 @@ impl AgentHost {
         grants: Grants,
         name: &str,
     ) -> Result<Arc<AgentComponent>, AdmitError> {
-        let limits = &self.shared.limits.shape;
-        let outline = ComponentInfo::read_within(bytes, limits)?;
+        match StoredWorker::read(bytes, None)? {
+            Some(worker) => {
+                let interpreter = self.load_interpreter(&worker, &worker.interpreter()?)?;
+                self.admit_worker(worker, interpreter, grants)
+            }
+            None => self.admit_component(bytes, grants, name),
+        }
+    }
+
+    /// Admits a component that has no source.
+    pub(crate) fn admit_component(
+        &self,
+        bytes: &[u8],
+        grants: Grants,
+        name: &str,
+    ) -> Result<Arc<AgentComponent>, AdmitError> {
+        let outline = ComponentInfo::read_within(bytes, &self.shared.limits.shape)?;
         let shape = Shape::within(&outline, grants)?;
         let digest = Digest::of(bytes);
-        let source = if shape == Shape::Working { Source::read(bytes)? } else { None };
-        let code = match &source {
-            Some(source) => (Digest::of(source.interpreter), source.interpreter),
-            None => (digest, bytes),
-        };
-        let component = self.compiler.compile(code, outline.compile_cost())?;
-        engine::check_needs(&component, limits)?;
-        let differs =
-            |error| AdmitError::WorldDiffers { world: shape.world(), reason: reason(&error) };
-        let linked = shape.link(&component, grants).map_err(differs)?;
-        let named = || working::Descriptor { name: name.into(), capabilities: vec![name.into()] };
-        let initial_memory_bytes = outline.initial_memory_bytes();
-        let described = match &source {
-            // A worker's code needs its variables and files, which only a deployment has.
-            Some(Source { description: Description { name, capabilities, .. }, .. }) => {
-                Some(working::Descriptor { name: name.clone(), capabilities: capabilities.clone() })
-            }
-            None => self.shared.trial(&linked, grants, initial_memory_bytes)?,
-        };
-        let descriptor = descriptor(described.unwrap_or_else(named))?;
-        let imports_files = outline.imports_files();
+        let linked = link(shape, &self.compile(digest, bytes, &outline)?, grants)?;
 
-        let source = source.map(|Source { description, archive, .. }| WorkerSource {
+        let initial_memory_bytes = outline.initial_memory_bytes();
+        let described = self.shared.trial(&linked, grants, initial_memory_bytes)?;
+        let named = || working::Descriptor { name: name.into(), capabilities: vec![name.into()] };
+        Ok(Arc::new(AgentComponent {
+            shared: Arc::clone(&self.shared),
+            linked,
+            shape,
+            initial_memory_bytes,
+            imports_files: outline.imports_files(),
+            grants,
+            digest,
+            descriptor: descriptor(described.unwrap_or_else(named))?,
+            source: None,
+        }))
+    }
+
+    /// Returns a worker's interpreter if another version has it.
+    pub(crate) fn find_interpreter(&self, worker: &StoredWorker<'_>) -> Option<Arc<Interpreter>> {
+        self.interpreters.lock().get(&worker.layers.interpreter)?.upgrade()
+    }
+
+    /// Checks and compiles `bytes`, which are a worker's interpreter.
+    pub(crate) fn load_interpreter(
+        &self,
+        worker: &StoredWorker<'_>,
+        bytes: &[u8],
+    ) -> Result<Arc<Interpreter>, AdmitError> {
+        let digest = worker.layers.interpreter;
+        let loaded = Arc::new(self.check_and_compile_interpreter(digest, bytes)?);
+
+        let mut interpreters = self.interpreters.lock();
+        interpreters.retain(|_digest, interpreter| interpreter.strong_count() > 0);
+        interpreters.insert(digest, Arc::downgrade(&loaded));
+        Ok(loaded)
+    }
+
+    /// Admits a worker from source. It gets no trial, because its code needs its variables and
+    /// files, which only a deployment has.
+    pub(crate) fn admit_worker(
+        &self,
+        worker: StoredWorker<'_>,
+        interpreter: Arc<Interpreter>,
+        grants: Grants,
+    ) -> Result<Arc<AgentComponent>, AdmitError> {
+        let Interpreter { outline, code } = &*interpreter;
+        let shape = Shape::within(outline, grants)?;
+        let linked = link(shape, code, grants)?;
+        let initial_memory_bytes = outline.initial_memory_bytes();
+        let imports_files = outline.imports_files();
+        let imports_core = outline.imports.iter().any(|import| same_contract(import, CORE));
+
+        let Description { name, capabilities, .. } = worker.source.description.clone();
+        let descriptor = descriptor(working::Descriptor { name, capabilities })?;
+        let layers = LoadedLayers { _interpreter: interpreter, packages: worker.packages()? };
+
+        let Source { description, archive, .. } = worker.source;
+        let source = WorkerSource {
             description,
             archive: Bytes::copy_from_slice(archive),
-            imports_core: outline.imports.iter().any(|import| same_contract(import, CORE)),
+            layers,
+            imports_core,
             unpacked: OnceCell::new(),
-        });
-
-        let shared = Arc::clone(&self.shared);
+        };
         Ok(Arc::new(AgentComponent {
-            shared,
+            shared: Arc::clone(&self.shared),
             linked,
             shape,
             initial_memory_bytes,
             imports_files,
             grants,
-            digest,
+            digest: worker.digest,
             descriptor,
-            source,
+            source: Some(source),
         }))
     }
+
+    /// Compiles and links an interpreter without source, with all grants and without a trial.
+    pub(super) fn compile_interpreter(
+        &self,
+        bytes: &[u8],
+    ) -> Result<(Arc<AgentRuntime>, Linked), AdmitError> {
+        let interpreter = self.check_and_compile_interpreter(Digest::of(bytes), bytes)?;
+        let linked = link(Shape::Working, &interpreter.code, Grants::ALL)?;
+        Ok((Arc::clone(&self.shared), linked))
+    }
+
+    fn check_and_compile_interpreter(
+        &self,
+        digest: Digest,
+        bytes: &[u8],
+    ) -> Result<Interpreter, AdmitError> {
+        let outline = ComponentInfo::read_within(bytes, &self.shared.limits.shape)?;
+        if Shape::within(&outline, Grants::ALL)? != Shape::Working {
+            return Err(AdmitError::BadDescription {
+                what: "a WASI program as the interpreter of its source".to_owned(),
+                expected: "build it again with `quorate plugin build`".to_owned(),
+            });
+        }
+
+        let code = self.compile(digest, bytes, &outline)?;
+        Ok(Interpreter { outline, code })
+    }
+
+    fn compile(
+        &self,
+        digest: Digest,
+        bytes: &[u8],
+        outline: &ComponentInfo,
+    ) -> Result<Code, AdmitError> {
+        let code = self.compiler.compile((digest, bytes), outline.compile_cost())?;
+        engine::check_needs(&code, &self.shared.limits.shape)?;
+        Ok(code)
+    }
+}
+
+fn link(shape: Shape, code: &Code, grants: Grants) -> Result<Linked, AdmitError> {
+    let differs = |error| AdmitError::WorldDiffers { world: shape.world(), reason: reason(&error) };
+    shape.link(code, grants).map_err(differs)
 }
 
 impl AgentComponent {
@@ -203,6 +304,11 @@ impl AgentComponent {
     /// Whether this is a worker from source for which the node runs the core.
     pub fn imports_core(&self) -> bool {
         self.source.as_ref().is_some_and(|source| source.imports_core)
+    }
+
+    /// Returns the layers of a worker from source.
+    pub fn layers(&self) -> Option<LoadedLayers> {
+        self.source.as_ref().map(|source| source.layers.clone())
     }
 
     /// Describes a worker from source to the cluster.
@@ -260,6 +366,11 @@ impl AgentComponent {
                 "a worker's source is at {SOURCE_PATH}; mount the folder elsewhere"
             ));
         }
+        if self.imports_core() && spec.mounts.contains_key(PACKAGES_PATH) {
+            return Err(format!(
+                "a worker's packages are at {PACKAGES_PATH}; mount the folder elsewhere"
+            ));
+        }
 
         let writes = spec.tmp_bytes.is_some_and(|bytes| bytes > 0)
             || spec.mounts.values().any(|mount| mount.writable);
@@ -269,6 +380,20 @@ impl AgentComponent {
             return Err(reason.to_owned());
         }
         Ok(())
+    }
+
+    /// Prepares the directories of a new instance.
+    pub(super) async fn open_files(
+        &self,
+        files: &Arc<AgentFiles>,
+    ) -> Result<InstanceFiles, FileError> {
+        let mut code = Vec::new();
+        if let Some(source) = &self.source {
+            let unpack = || files.unpack(source.archive.clone());
+            code.push((SOURCE_PATH, Arc::clone(source.unpacked.get_or_try_init(unpack).await?)));
+            code.extend(source.layers.packages.clone().map(|it| (PACKAGES_PATH, it)));
+        }
+        files.open(self.grants.has(Grant::Files), code).await
     }
 
     pub(super) fn memory_limit(&self, setting: Option<u64>) -> usize {

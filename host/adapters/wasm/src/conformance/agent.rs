@@ -25,7 +25,7 @@ use crate::error::HostError;
 use crate::inspect::ComponentInfo;
 use crate::limit_classes::{agent_shapes, classify};
 use crate::limits::{AgentLimits, Class};
-use crate::source::Source;
+use crate::source::{Bundle, Source};
 
 const WORK_MS_MAX: u64 = 10_000;
 const SHOWN_BYTES_MAX: usize = 60;
@@ -37,6 +37,8 @@ pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, H
         Ok(agent) => agent,
         Err(error) => return Ok(vec![Check::of("world", Err(error_chain(&error)))]),
     };
+    // The limits of a component apply to a worker's interpreter, without its packages.
+    let component = Bundle::read(component).ok().flatten().map_or(component, |it| it.interpreter);
     let classify = classify(component, &agent_shapes());
     let class = classify.as_ref().map_or(Class::Interpreted, |(class, _why)| *class);
     let shape = AgentLimits::of(class).shape;
@@ -84,12 +86,13 @@ pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, H
 
 /// Returns the name from an agent's descriptor, or a human-readable error. A WASI program has none.
 pub fn agent_name(component: &[u8]) -> Result<Option<String>, String> {
+    if let Some(source) = Source::read(component).map_err(|error| error_chain(&error))? {
+        return Ok(Some(source.description.name));
+    }
+
     let shape = ComponentInfo::read(component).and_then(|outline| Shape::of(&outline));
     if shape.map_err(|error| error_chain(&error))? != Shape::Working {
         return Ok(None);
-    }
-    if let Some(source) = Source::read(component).map_err(|error| error_chain(&error))? {
-        return Ok(Some(source.description.name));
     }
     Ok(Some(admit_on_trial(component, Grants::ALL)?.descriptor().name.clone()))
 }

@@ -12,9 +12,11 @@ use quorate_kernel::{DeploymentLoad, Hosting, PreparationError};
 use quorate_types::deployment::{KEPT_VERSIONS_MAX, too_many_versions};
 use quorate_types::{Digest, Index};
 use quorate_wasm::{AgentComponent, AgentFault, AgentSettings, Grants};
+use tokio::runtime::Handle;
 
 use super::component_cache::ComponentCache;
 use super::hosted_agent::{AgentServices, HostedAgent, check_passthrough, check_slots, evict_idle};
+use super::layers::{self, CheckedLayers};
 use super::leadership::{Subscribers, component_subscribes, subscribes};
 use super::mounts;
 use super::variables::Variables;
@@ -33,14 +35,16 @@ pub(crate) struct Deployed {
     services: AgentServices,
     /// The hosts that this node lets deployed agents reach.
     http: Vec<String>,
+    http_any_host: bool,
     /// The memory of all agents on this node.
     memory_bytes: u64,
     /// Their disk space.
     files_bytes: u64,
     deployments: Mutex<BTreeMap<Index, Loaded>>,
     replicas: Mutex<BTreeMap<usize, Arc<HostedAgent>>>,
-    /// Locked during a compilation, so that concurrent loads of one component compile it once.
+    /// Never locked during a compilation, which would delay every other deployment.
     admitted: Mutex<Vec<(Grants, Weak<AgentComponent>)>>,
+    checked: CheckedLayers,
 }
 
 impl Deployed {
@@ -48,11 +52,13 @@ impl Deployed {
         Self {
             services,
             http: config.http.clone(),
+            http_any_host: config.http_any_host,
             memory_bytes: config.memory_bytes as u64,
             files_bytes: config.files_bytes as u64,
             deployments: Mutex::default(),
             replicas: Mutex::default(),
             admitted: Mutex::default(),
+            checked: CheckedLayers::default(),
         }
     }
 
@@ -117,6 +123,7 @@ impl Deployed {
         let mut rules = load.spec.http.iter();
         let reason = match load.key {
             None => rules.find_map(|rule| quorate_http_egress::rule_warning(rule)),
+            Some(_) if self.http_any_host => None,
             Some(_) => rules.find(is_excluded).map(|rule| {
                 format!("`{rule}` is not in `http` under [plugins] in the node's config file")
             }),
@@ -153,28 +160,44 @@ impl Deployed {
             .as_ref()
             .map_or_else(|| Ok(Grants::default_for(component)), parse_grants);
         let grants = grants.map_err(PreparationError::Misconfigured)?.and(limit);
-        let (digest, mut admitted) = (Digest::of(component), self.admitted.lock());
-        admitted.retain(|(_grants, other)| other.strong_count() > 0);
-        let same = admitted.iter().filter(|(other, _component)| *other == grants);
-        let found = same.filter_map(|(_, other)| other.upgrade()).find(|it| {
-            it.digest() == digest && (!it.is_program() || it.descriptor().name == plugin)
-        });
-        let component = if let Some(found) = found {
-            found
-        } else {
-            let not_ready =
-                |error: &dyn std::error::Error| PreparationError::NotReady(error.to_string());
-            let hosts = self.services.hosts.for_deployments().map_err(|error| not_ready(&error))?;
-            let new =
-                hosts.admit_named(component, grants, plugin).map_err(|error| not_ready(&error))?;
-            admitted.push((grants, Arc::downgrade(&new)));
-            new
-        };
+        let component = self.admit_shared(component, grants, plugin)?;
         check_slots(load.spec.slots, 0, component.slots_max())
             .map_err(PreparationError::Misconfigured)?;
         check_passthrough(load.spec.passthrough, &component).map_err(PreparationError::NotReady)?;
         component.check_settings(&load.spec).map_err(PreparationError::NotReady)?;
         Ok(component)
+    }
+
+    /// Admits a component, unless another deployment has it with the same grants.
+    fn admit_shared(
+        &self,
+        component: &[u8],
+        grants: Grants,
+        plugin: &str,
+    ) -> Result<Arc<AgentComponent>, PreparationError> {
+        let digest = Digest::of(component);
+        let find = |admitted: &[(Grants, Weak<AgentComponent>)]| {
+            let same = admitted.iter().filter(|(other, _component)| *other == grants);
+            same.filter_map(|(_, other)| other.upgrade()).find(|it| {
+                it.digest() == digest && (!it.is_program() || it.descriptor().name == plugin)
+            })
+        };
+        if let Some(found) = find(&self.admitted.lock()) {
+            return Ok(found);
+        }
+
+        let hosts = self.services.hosts.for_deployments();
+        let hosts = hosts.map_err(|error| PreparationError::NotReady(error.to_string()))?;
+        let new = layers::admit(&self.services, &hosts, component, grants, plugin)?;
+
+        // The compiler merges concurrent requests, so a load that lost this race has wasted little.
+        let mut admitted = self.admitted.lock();
+        admitted.retain(|(_grants, other)| other.strong_count() > 0);
+        if let Some(found) = find(&admitted) {
+            return Ok(found);
+        }
+        admitted.push((grants, Arc::downgrade(&new)));
+        Ok(new)
     }
 
     /// A version that is loaded with the grants that the deployment now has. Its signature was
@@ -192,8 +215,8 @@ impl Deployed {
         loaded.versions.get(&digest)
     }
 
-    /// Checks that a new version of a plugin suits each of these deployments.
-    pub(crate) async fn check_upgrade(
+    /// Checks that a new version of a plugin suits each of these deployments. Blocks.
+    pub(crate) fn check_upgrade(
         &self,
         loads: &[DeploymentLoad],
         plugin: &str,
@@ -202,13 +225,12 @@ impl Deployed {
         // The components are held, so that deployments with equal grants share one compilation.
         let mut held = Vec::new();
         for load in loads {
-            let checked = async {
-                let admitted = self.admit(load, plugin, component)?;
+            let checked = self.admit(load, plugin, component).and_then(|admitted| {
                 check_successor(load, &admitted).map_err(PreparationError::NotReady)?;
-                self.try_source(load, &admitted).await?;
+                Handle::current().block_on(self.try_source(load, &admitted))?;
                 Ok(admitted)
-            };
-            held.push(checked.await.map_err(|error| {
+            });
+            held.push(checked.map_err(|error| {
                 let (PreparationError::Misconfigured(reason)
                 | PreparationError::NotReady(reason)
                 | PreparationError::Absent(reason)
@@ -248,6 +270,7 @@ impl Deployed {
             versions.replace_unused(version.digest(), version, &in_use);
         }
         deployments.insert(key, Loaded { load, plugin, versions, variables, settings });
+        self.checked.release();
         Ok(())
     }
 
@@ -268,6 +291,8 @@ impl Deployed {
         load: &DeploymentLoad,
         component: &Arc<AgentComponent>,
     ) -> Result<(), PreparationError> {
+        self.checked.hold(component);
+
         // The log refuses a deployment that names an unknown secret.
         if !component.is_source() || load.secrets.is_none() {
             return Ok(());

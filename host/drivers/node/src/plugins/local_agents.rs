@@ -8,8 +8,7 @@ use quorate_kernel::{
     WorkOrder,
 };
 use quorate_types::Digest;
-use quorate_types::deployment::SourceVersion;
-use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
+use quorate_types::layers::Layers;
 use quorate_types::plugin::{AGENT_SLOT_PREFIX, PluginOrigin};
 use quorate_types::progress::{Listener, ReadPosition};
 use quorate_types::routing::AgentProfile;
@@ -23,6 +22,7 @@ use super::agent_env::SharedEnv;
 use super::agent_logs::AgentLogs;
 use super::deployed::Deployed;
 use super::hosted_agent::{AgentServices, HostedAgent, check_name, evict_idle, fault_of, granted};
+use super::layers;
 use super::leadership::{Leadership, component_subscribes, subscribes};
 use super::trust::{Provenance, TrustPolicy, signed_name};
 use crate::config::{AgentSection, NodeConfig};
@@ -197,10 +197,20 @@ impl LocalAgents {
             provenance.check_publisher(preparation)?;
         }
         let limit = provenance.manifest.as_ref().map_or(Grants::ALL, granted);
+        let services = &self.services;
+        if !preparation.is_committed() {
+            layers::check_level(&services.shared_env, component)?;
+        }
+
+        // Only deployments run a worker from source, and their hosts have its interpreter.
+        let mut hosts = Arc::clone(&services.hosts);
+        if Layers::of(component).is_some() {
+            let deployed = hosts.for_deployments();
+            hosts = deployed.map_err(|error| PreparationError::NotReady(error.to_string()))?;
+        }
+
         let admit = |grants: Grants| {
-            let admitted = self.services.hosts.admit_named(component, grants.and(limit), plugin);
-            let admitted =
-                admitted.map_err(|error| PreparationError::NotReady(error.to_string()))?;
+            let admitted = layers::admit(services, &hosts, component, grants.and(limit), plugin)?;
             let name = &admitted.descriptor().name;
             if name == plugin {
                 return Ok(admitted);
@@ -220,9 +230,11 @@ impl LocalAgents {
             Some(capabilities) => capabilities,
             None => admit(Grants::ALL)?.descriptor().capabilities.clone(),
         };
-        let upgrade =
-            self.deployed.check_upgrade(&preparation.upgrades, plugin, (component, limit));
-        Handle::current().block_on(upgrade)?;
+        self.deployed.check_upgrade(&preparation.upgrades, plugin, (component, limit))?;
+        if !preparation.is_committed() {
+            layers::retain(&services.shared_env, component)?;
+        }
+
         let (origin, name) = (provenance.origin, plugin.to_owned());
         Ok(PreparedComponent { origin, name, capabilities, sources: Vec::new() })
     }
@@ -234,11 +246,11 @@ impl LocalAgents {
         preparation: &Preparation,
         component: &[u8],
     ) -> Result<PreparedComponent, PreparationError> {
-        let (admitted, origin) = self.admit_deployment(load, preparation, component)?;
-        if let Some(version) = admitted.source_version().filter(|_it| !preparation.is_committed()) {
-            self.check_level(&version)?;
+        if !preparation.is_committed() {
+            layers::check_level(&self.services.shared_env, component)?;
         }
 
+        let (admitted, origin) = self.admit_deployment(load, preparation, component)?;
         let kept = self.admit_kept(load, preparation)?;
         let descriptor = admitted.descriptor().clone();
         let sources = [&admitted].into_iter().chain(&kept).filter_map(|it| it.source_version());
@@ -246,23 +258,12 @@ impl LocalAgents {
 
         let keep = self.deployed.keep(load.clone(), (admitted, kept), &preparation.in_use);
         Handle::current().block_on(keep)?;
+        if !preparation.is_committed() {
+            layers::retain(&self.services.shared_env, component)?;
+        }
+
         let (name, capabilities) = (descriptor.name, descriptor.capabilities);
         Ok(PreparedComponent { origin, name, capabilities, sources })
-    }
-
-    /// Refuses a worker from source that could never register at the cluster's feature level.
-    fn check_level(&self, version: &SourceVersion) -> Result<(), PreparationError> {
-        let service = self.services.shared_env.service();
-        let service = service.map_err(|error| PreparationError::Absent(error.to_string()))?;
-
-        let level = service.feature_level();
-        if version.failing.is_none() || level >= FEATURE_LEVEL_SAFE_RUNS {
-            return Ok(());
-        }
-        Err(PreparationError::NotReady(format!(
-            "this worker needs feature level {FEATURE_LEVEL_SAFE_RUNS}, and the cluster has {level}; \
-             upgrade every node, and run `quorate cluster feature-level raise`"
-        )))
     }
 
     /// Admits the earlier versions of a deployment from source, with its present settings.

@@ -9,6 +9,7 @@ use quorate_types::plugin::{BuiltinPlugins, Manifest, PluginOrigin, SignatureSta
 use quorate_types::{Digest, Payload};
 use quorate_wasm::builtin::{self, World};
 use quorate_wasm::conformance::exported_world;
+use quorate_wasm::source::signed_part;
 
 use crate::state_file::StateFile;
 
@@ -110,7 +111,7 @@ impl TrustPolicy {
         let is_builtin = self.builtins.contains(digest)
             || preparation.is_committed() && self.earlier.contains(digest);
         let trust = &preparation.trust;
-        let manifest = match quorate_signing::verify_plugin(component) {
+        let manifest = match quorate_signing::verify_plugin(signed_part(component)) {
             Ok(manifest) => manifest,
             Err(error) => return denied(error.to_string()),
         };
@@ -142,8 +143,8 @@ impl TrustPolicy {
         if self.unsigned || self.builtins.contains(&Digest::of(component)) {
             return Ok(SignatureStatus::NotRequired);
         }
-        let manifest =
-            quorate_signing::verify_plugin(component).map_err(|error| error.to_string())?;
+        let manifest = quorate_signing::verify_plugin(signed_part(component))
+            .map_err(|error| error.to_string())?;
         Ok(manifest.map(Box::new).map_or(SignatureStatus::Missing, SignatureStatus::Signed))
     }
 }
@@ -177,7 +178,7 @@ pub fn builtin_plugins(data_dir: &Path) -> BuiltinPlugins {
 
 /// Returns a component's signer, if the log has ever accepted the plugin from that publisher.
 pub(crate) fn accepted_origin(preparation: &Preparation, component: &[u8]) -> Option<PluginOrigin> {
-    let origin = quorate_signing::verify_plugin(component).ok()??.origin();
+    let origin = quorate_signing::verify_plugin(signed_part(component)).ok()??.origin();
     let mut accepted = preparation.trust.newest.iter().chain(&preparation.trust.in_canary);
 
     accepted
@@ -187,7 +188,7 @@ pub(crate) fn accepted_origin(preparation: &Preparation, component: &[u8]) -> Op
 
 /// Returns the name in a component's signature, whether or not its publisher is trusted.
 pub(crate) fn signed_name(component: &[u8]) -> Option<String> {
-    Some(quorate_signing::verify_plugin(component).ok()??.name)
+    Some(quorate_signing::verify_plugin(signed_part(component)).ok()??.name)
 }
 
 /// Names a WASI program, which does not name itself: as it was signed, or else after its file.
