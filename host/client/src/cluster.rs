@@ -22,6 +22,7 @@ use quorate_types::http::{
     ApplyPolicy, CanaryReport, Cluster, DEADLINE_MS_MAX, Members, Policies, PolicyDecisions, Stored,
 };
 use quorate_types::policy_rules::RequestedRules;
+use quorate_types::problem::ProblemKind;
 use quorate_types::query::Consistency;
 use quorate_types::replay::{FailureDecision, RecordedDecision};
 use quorate_types::rollout::RolloutAction;
@@ -164,6 +165,17 @@ impl Client {
     /// Fetches a blob and verifies its digest.
     pub async fn get_blob(&self, digest: Digest) -> Result<Bytes, ClientError> {
         self.download(digest, u32::MAX).await
+    }
+
+    /// Whether the cluster has a blob that this client may read. Its content is not downloaded.
+    pub async fn has_blob(&self, digest: Digest) -> Result<bool, ClientError> {
+        // The answer to `HEAD` has no problem details, from which the retries learn what to do.
+        let request = HttpRequest::get(&["v1", "blobs", &digest.to_string()]);
+        match self.send_for_headers(request).await {
+            Ok(_unread) => Ok(true),
+            Err(error) if error.kind() == Some(ProblemKind::NotFound) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// Like [`Self::get_blob`], but gives up once nodes have reported `outages_max` outages.

@@ -16,6 +16,7 @@ use futures::stream;
 use quorate_types::error::check_size;
 use quorate_types::http::Stored;
 use quorate_types::kv::KvRequest;
+use quorate_types::layers::Layers;
 use quorate_types::limits::{BLOB_BYTES_MAX, INLINE_BYTES_MAX};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::service::BlobAccess;
@@ -102,6 +103,26 @@ pub(crate) async fn check_readable(input: &Input, digest: Digest) -> Result<(), 
     let Some(namespaces) = input.access.namespaces() else { return Ok(()) };
     let deadline_ms = input.deadline_or(DEADLINE_MS_DEFAULT);
     input.api.node.access_blobs(&namespaces, BlobAccess::Read(digest), deadline_ms).await
+}
+
+/// Fails with `NotFound` if a component is a worker's manifest with a layer that the caller may not
+/// read. The worker's code could otherwise read it for the caller.
+pub(crate) async fn check_layers_readable(
+    input: &Input,
+    component: Digest,
+) -> Result<(), ApiError> {
+    if !input.access.is_limited() {
+        return Ok(());
+    }
+
+    let deadline_ms = input.deadline_or(DEADLINE_MS_DEFAULT);
+    let size = with_deadline(input, input.api.node.blob_bytes(component)).await?;
+    let _permit = input.api.blob_permit(size, deadline_ms).await?;
+    let content = with_deadline(input, input.api.node.get_blob(component)).await?;
+    for layer in Layers::named_by(&content) {
+        check_readable(input, layer).await?;
+    }
+    Ok(())
 }
 
 /// Checks that a payload fits the log, or that a majority of the voters have its blob, so that no

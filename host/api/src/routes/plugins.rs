@@ -3,6 +3,8 @@
 pub(super) mod policies;
 
 use quorate_types::access::{ADMIN_ACTOR, AuditDetail, Role};
+use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
+use quorate_types::layers::Layers;
 use quorate_types::plugin::{BuiltinPlugins, Manifest, PluginRegistry, RegistryChange, Release};
 use quorate_types::service::op;
 use quorate_types::{Request, RequestError};
@@ -37,12 +39,31 @@ pub(crate) async fn change(input: &Input, change: RegistryChange) -> ApiResult<N
         input.access.check_role(Role::Admin, "a change to the trusted publishers")?;
     }
     if let RegistryChange::Add(release) = &change {
-        check(release, &input.api.node.get_blob(release.digest).await?)?;
+        let component = input.api.node.get_blob(release.digest).await?;
+        check(release, &component)?;
+        retain_layers(input, &component).await?;
     }
     if let RegistryChange::Heed(decision) = &change {
         council::check_own(input, decision).await?;
     }
     input.commit(Request::ChangeRegistry(change)).await
+}
+
+/// Makes sure that the cluster stores the layers of a worker's manifest, and will keep them.
+async fn retain_layers(input: &Input, component: &[u8]) -> Result<(), RequestError> {
+    let node = &input.api.node;
+    let level = node.feature_level();
+    if Layers::of(component).is_some() && level < FEATURE_LEVEL_SAFE_RUNS {
+        return Err(RequestError::Invalid(format!(
+            "this worker needs feature level {FEATURE_LEVEL_SAFE_RUNS}, and the cluster has {level}; \
+             upgrade every node, and run `quorate cluster feature-level raise`"
+        )));
+    }
+
+    for layer in Layers::named_by(component) {
+        node.retain_blob(layer, input.deadline()).await?;
+    }
+    Ok(())
 }
 
 /// Checks that the release metadata matches the manifest that the publisher signed.

@@ -64,6 +64,7 @@ functions! {
     async fn Client::compact(&Client) -> Result<Compaction, ClientError>;
     async fn Client::create_backup_token(&Client, &str, Option<Duration>)
         -> Result<Issued<TokenDetail>, ClientError>;
+    async fn Client::has_blob(&Client, Digest) -> Result<bool, ClientError>;
     async fn Client::namespaces(&Client, Option<&str>, u32, Consistency)
         -> Result<NamespacePage, ClientError>;
     async fn Client::record_backup(&Client, Time) -> Result<(), ClientError>;

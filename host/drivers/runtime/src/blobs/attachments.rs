@@ -1,4 +1,5 @@
-//! Reads the large values and the packs that records refer to, for the digests that they mention.
+//! Reads the large values, the packs and the agents' components that records refer to, for the
+//! digests that they mention.
 //!
 //! Each server derives its [`AttachmentIndex`] from the state and the blobs, so it does not matter
 //! which client or release wrote a record. A background task keeps the index nearly complete. A

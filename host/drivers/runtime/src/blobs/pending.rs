@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
-use quorate_ledger::BlobUse;
+use quorate_ledger::{BlobUse, Ledger, UseKind};
 use quorate_storage::{BlobError, UploadStamp};
 use quorate_types::{Digest, Disk, GroupId, Index, Network, NodeId, Time};
 
@@ -53,6 +53,18 @@ impl MarkingState {
             self.container_uses.push((group, used));
         }
     }
+}
+
+/// Returns a use whose blob makes further references by mentioning digests.
+fn as_container_use(ledger: &Ledger, used: BlobUse) -> Option<BlobUse> {
+    if used.kind.of_mentions().is_some() {
+        return Some(used);
+    }
+
+    // A worker's layers are uploaded for its manifest, as attachments are for an input.
+    let is_component =
+        used.kind == UseKind::Opaque && ledger.agent_components().any(|it| it == used.blob);
+    is_component.then_some(BlobUse { kind: UseKind::Input, ..used })
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
@@ -233,7 +245,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         for (group, (ledger, seen)) in views.ledgers().zip(&mut positions).enumerate() {
             for used in ledger.blob_uses(*seen) {
                 state.old_versions.on_used(now::<RT>(), &used);
-                if used.kind.of_mentions().is_some() && state.marks.contains(&used.blob) {
+                if state.marks.contains(&used.blob)
+                    && let Some(used) = as_container_use(ledger, used)
+                {
                     state.marking.add_container_use(group, used);
                 }
                 state.marks.note_use(group, used);

@@ -257,12 +257,29 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             return Ok(size);
         }
 
+        // Each edit of a worker refers to its layers again, and must not cost a read of them.
+        if !must_store
+            && self.is_kept_attachment(&digest)
+            && let Ok(Some((size, _nothing))) = self.0.store.part(digest, 0, 0).await
+        {
+            return Ok(size);
+        }
+
         let blob = self.find(digest).await?;
         // The keepers already look after a blob that another record needs.
         if must_store || !self.groups().is_some_and(|groups| groups.views().needs_blob(&digest)) {
             self.replicate(&blob, None).await?;
         }
         Ok(blob.size())
+    }
+
+    /// Whether the keepers look after a blob because a container mentions it, and have found no
+    /// fault with this server's copy.
+    fn is_kept_attachment(&self, digest: &Digest) -> bool {
+        let index = self.attachments();
+        index.is_in_container(digest)
+            && index.views().is_recorded_attachment(digest)
+            && !self.lock().corrupt.contains(digest)
     }
 
     /// Without the id of an `upload`, the servers are likely to have the blob already.
