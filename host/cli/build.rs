@@ -13,7 +13,7 @@ const LISTS: [(&str, [(&str, &str); 2]); 2] = [
     ),
     ("JS", [("plugins/runtime/source/js", ""), ("host/clients/typescript/src", "library")]),
 ];
-const EXTENSIONS: [&str; 6] = ["py", "js", "mjs", "ts", "json", "wit"];
+const EXTENSIONS: [&str; 10] = ["py", "js", "mjs", "ts", "json", "wit", "txt", "toml", "c", "wat"];
 const SKIPPED: [&str; 4] = ["__pycache__", "node_modules", "target", "tests"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

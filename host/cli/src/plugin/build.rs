@@ -11,8 +11,11 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use quorate_node::{WitWorld, componentize};
 
-pub(super) use self::js::{STARLINGMONKEY_RUNTIME, install_packages as install_npm_packages};
-pub(super) use self::python::install_packages as install_python_packages;
+pub(super) use self::js::{
+    STARLINGMONKEY_RUNTIME, prepare_interpreter as prepare_js_interpreter,
+    write_starlingmonkey_runtime,
+};
+pub(super) use self::python::interpreter_arguments as python_interpreter_arguments;
 use super::project::{Lang, Project, World};
 use super::templates;
 use super::tools::{program, run};
@@ -72,17 +75,6 @@ pub(crate) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
         write(&dir.join(&component), bytes)?;
     }
     Ok(dir.strip_prefix(".").unwrap_or(dir).join(component))
-}
-
-/// Builds the interpreter for workers from source.
-pub(super) fn build_interpreter(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
-    let _progress = Progress::spinner("building the interpreter");
-    if project.lang == Lang::Python {
-        python::build_interpreter(dir, project)?;
-    } else {
-        js::build(dir, project)?;
-    }
-    Ok(dir.join(project.component()))
 }
 
 pub(super) fn write_runtime(dir: &Path, lang: Lang) -> anyhow::Result<()> {

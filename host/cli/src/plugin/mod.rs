@@ -1,18 +1,26 @@
 //! Plugin projects on disk: their templates, manifest and build tools. Needs no cluster.
 
 pub(crate) mod build;
+pub(crate) mod parts;
 pub(crate) mod project;
 pub(crate) mod source;
 mod templates;
 mod tools;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use memchr::memmem;
+use parts::Parts;
 use project::Project;
+use quorate_node::source::Bundle;
+use quorate_types::layers::Layers;
+use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::plugin::Version;
 
 use crate::output::{quote, warn};
+
+/// A worker's three blobs, and the headers of their sections.
+const BUNDLE_BYTES_MAX: u64 = 3 * BLOB_BYTES_MAX + 1024;
 
 const CORE_MODULE_HEADER: &[u8] = b"\0asm\x01\0\0\0";
 /// Go's linker keeps this function only if the program can dial. Its name is in the table for stack
@@ -54,16 +62,38 @@ pub(crate) fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
         || "DIR".to_owned(),
         |dir| quote(dir.join(".").components().as_path().display()),
     );
-    crate::exit::read(file, &format!("quorate plugin build {dir}"))
+    with_layers(crate::exit::read(file, &format!("quorate plugin build {dir}"))?, file)
+}
+
+/// Joins an exported manifest with the layers beside it. Any other component is complete.
+fn with_layers(component: Vec<u8>, file: &Path) -> anyhow::Result<Vec<u8>> {
+    if Layers::of(&component).is_none() {
+        return Ok(component);
+    }
+    Parts::exported(component.into(), file).join()
 }
 
 /// Like [`read`], for a component that the cluster must store as a blob. A larger one is refused
 /// before it fills the memory. A worker's source file is built first.
 pub(crate) fn read_for_upload(file: &Path) -> anyhow::Result<Vec<u8>> {
     if source::is_source(file) {
-        return source::Worker::new(file, None).build();
+        return source::Worker::new(file, None).build()?.join();
     }
-    if file.exists() && !file.is_dir() { crate::input::bytes(file) } else { read(file) }
+    let Some(metadata) = file.metadata().ok().filter(|it| !it.is_dir()) else { return read(file) };
+
+    // Only a worker's file may be larger, because the cluster stores its layers apart.
+    if (BLOB_BYTES_MAX + 1..=BUNDLE_BYTES_MAX).contains(&metadata.len()) {
+        let component = read(file)?;
+        if Bundle::read(&component)?.is_some() {
+            return Ok(component);
+        }
+    }
+    with_layers(crate::input::bytes(file)?, file)
+}
+
+/// The user's cache of compiled components, unless the user has no home.
+pub(crate) fn compile_cache() -> Option<PathBuf> {
+    Some(tools::cache().ok()?.join("compiled"))
 }
 
 /// Warns of a plain Go program that dials. Its failures never reach the node, which could explain

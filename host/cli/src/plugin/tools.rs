@@ -65,7 +65,7 @@ impl Tool {
     /// Returns the tool's directory, downloading the tool on first use.
     pub(super) fn install_dir(self) -> anyhow::Result<PathBuf> {
         let Self { name, version, source } = self;
-        let cache = cache()?;
+        let cache = cache()?.join("tools");
         let dir = cache.join(match source {
             ToolSource::Crates(features) => {
                 format!("{name}-{version}-{}", features.replace(',', "-"))
@@ -107,9 +107,10 @@ impl Tool {
     }
 }
 
+/// The user's cache.
 pub(super) fn cache() -> anyhow::Result<PathBuf> {
     let folders = Xdg::new().context("cannot locate the cache: set HOME")?;
-    Ok(folders.cache_dir().join("quorate/tools"))
+    Ok(folders.cache_dir().join("quorate"))
 }
 
 pub(super) fn program(name: impl AsRef<OsStr>) -> Command {

@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use quorate_types::deployment::DeploymentName;
+use quorate_types::layers::Layers;
+use quorate_types::service::Consistency;
 
 use super::redeploy::Request;
-use crate::commands::Session;
+use crate::commands::{Session, upload};
 use crate::exit::{classify, describe};
 use crate::output::{notice, notice_lines};
 use crate::plugin::source::Worker;
@@ -25,7 +27,7 @@ impl Session<'_> {
         let id = DeploymentName::new(self.global.namespace(), worker.name());
 
         let spec = self.settings_for(&id, request, None).await?;
-        let mut worker = worker.with_variables(&spec.env, &spec.secrets);
+        let mut worker = worker.with_settings(&spec);
         if !args.watch {
             return self.build_and_deploy(&mut worker, &id, request).await;
         }
@@ -47,11 +49,32 @@ impl Session<'_> {
         id: &DeploymentName,
         request: Request<'_>,
     ) -> anyhow::Result<()> {
-        let component = worker.build()?;
-        let spec = self.settings_for(id, request, Some(&component)).await?;
+        let parts = worker.build()?;
+        let spec = self.settings_for(id, request, Some(&parts.main)).await?;
 
-        let digest = crate::commands::upload(&self.client, component.into()).await?.sha256;
-        self.commit(id, self.client.deploy(id, digest, &spec), request.args.no_wait).await
+        // A node would read a whole layer to say that it has it, so an edit does not ask.
+        let is_edit = self.deployed_layers(id).await == Layers::of(&parts.main);
+        if !is_edit {
+            parts.upload_layers(&self.client).await?;
+        }
+
+        let digest = upload(&self.client, parts.main.clone()).await?.sha256;
+        let commit =
+            || self.commit(id, self.client.deploy(id, digest, &spec), request.args.no_wait);
+        let committed = commit().await;
+
+        // The cluster may have lost a layer, which this restores.
+        if is_edit && committed.is_err() && parts.upload_layers(&self.client).await.unwrap_or(false)
+        {
+            return commit().await;
+        }
+        committed
+    }
+
+    /// The layers of a deployment's current version, if they can be read.
+    async fn deployed_layers(&self, id: &DeploymentName) -> Option<Layers> {
+        let deployed = self.client.deployment(id, Consistency::Linearizable).await.ok()?;
+        Layers::of(&self.client.get_blob(deployed.digest).await.ok()?)
     }
 }
 

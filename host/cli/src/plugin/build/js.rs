@@ -1,5 +1,6 @@
 //! Builds JavaScript with `plugins/runtime/js/build.mjs`, and installs a project's npm packages.
 
+use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 
@@ -15,6 +16,8 @@ use crate::plugin::project::{Project, World};
 use crate::plugin::tools::{
     COMPONENTIZE_JS, COMPONENTIZE_JS_BIGINT, CORE_JS, ESBUILD, STARLINGMONKEY, Tool, program, run,
 };
+
+const MANIFESTS: [&str; 2] = ["package.json", "package-lock.json"];
 
 /// The runtime files that only [`Engine::StarlingMonkey`] needs.
 pub(in crate::plugin) const STARLINGMONKEY_RUNTIME: [(&str, &str); 7] = [
@@ -78,9 +81,7 @@ pub(super) fn build(dir: &Path, project: &Project) -> anyhow::Result<()> {
         (Engine::QuickJs, World::Agent) => vec![COMPONENTIZE_JS, ESBUILD, CORE_JS],
         (Engine::QuickJs, World::Balancer | World::Failure) => vec![compiler(dir, project.world)?],
         (Engine::StarlingMonkey, World::Agent) => {
-            for (file, text) in STARLINGMONKEY_RUNTIME {
-                write(&dir.join("target/runtime/starlingmonkey").join(file), text)?;
-            }
+            write_starlingmonkey_runtime(dir)?;
             vec![STARLINGMONKEY, ESBUILD]
         }
         (Engine::StarlingMonkey, World::Balancer | World::Failure) => {
@@ -88,15 +89,38 @@ pub(super) fn build(dir: &Path, project: &Project) -> anyhow::Result<()> {
             return Err(fatal(Exit::Failed, message, "remove `engine` from package.json"));
         }
     };
-    let tools = tools.into_iter().map(Tool::install_dir).collect::<anyhow::Result<Vec<_>>>()?;
 
-    let path = std::env::join_paths(tools.iter().map(|tool| tool.join("node_modules")));
     run(program("node")
         .args(["target/runtime/build.mjs", project.world.wit(), project.world.export()])
         .arg(project.component())
         .arg(engine.name())
-        .env("NODE_PATH", path.context("the cache directory's path contains a colon")?)
+        .env("NODE_PATH", node_path(&tools)?)
         .current_dir(dir))
+}
+
+pub(in crate::plugin) fn write_starlingmonkey_runtime(dir: &Path) -> anyhow::Result<()> {
+    let folder = dir.join("target/runtime/starlingmonkey");
+    STARLINGMONKEY_RUNTIME.iter().try_for_each(|(file, text)| write(&folder.join(file), text))
+}
+
+/// Installs the tools, and returns the `NODE_PATH` with which Node.js finds them.
+fn node_path(tools: &[Tool]) -> anyhow::Result<OsString> {
+    let folders = tools.iter().map(|tool| Ok(tool.install_dir()?.join("node_modules")));
+    let folders = folders.collect::<anyhow::Result<Vec<_>>>()?;
+    std::env::join_paths(folders).context("the cache directory's path contains a colon")
+}
+
+/// Installs the packages and the tools of the interpreter for workers from source. Returns the
+/// `NODE_PATH` of its scripts.
+pub(in crate::plugin) fn prepare_interpreter(dir: &Path) -> anyhow::Result<OsString> {
+    install_if_changed(dir, &MANIFESTS, &dir.join("node_modules"), || {
+        let is_locked = dir.join("package-lock.json").exists();
+        let action = if is_locked { &["ci"][..] } else { &["install", "--no-package-lock"] };
+        // The user's `NODE_ENV` may be `production`, which would leave out the build's packages.
+        let options = ["--include=dev", "--no-fund", "--no-audit", "--loglevel=error"];
+        run(program("npm").args(action).args(options).current_dir(dir))
+    })?;
+    node_path(&[STARLINGMONKEY, ESBUILD])
 }
 
 /// Chooses the compiler by the project's interface. A balancer needs exact hashes, but code that
@@ -116,7 +140,7 @@ pub(super) fn test(dir: &Path) -> anyhow::Result<()> {
     run(program("node").arg("--test").current_dir(dir))
 }
 
-pub(in crate::plugin) fn install_packages(dir: &Path) -> anyhow::Result<()> {
+pub(super) fn install_packages(dir: &Path) -> anyhow::Result<()> {
     let Ok(manifest) = fs::read(dir.join("package.json")) else { return Ok(()) };
     // npm explains what is wrong with an invalid manifest.
     let has_none = serde_json::from_slice::<Value>(&manifest)
@@ -126,7 +150,7 @@ pub(in crate::plugin) fn install_packages(dir: &Path) -> anyhow::Result<()> {
     if has_none || is_of_other_manager {
         return Ok(());
     }
-    install_if_changed(dir, &["package.json", "package-lock.json"], &packages, || {
+    install_if_changed(dir, &MANIFESTS, &packages, || {
         run(program("npm").args(["install", "--no-fund", "--no-audit"]).current_dir(dir))
     })
 }

@@ -15,23 +15,23 @@ const REQUIREMENTS: &str = "requirements.txt";
 const PACKAGES: &str = "target/packages";
 const CONSTRAINTS: &str = "target/constraints.txt";
 const COMBINED_WIT: &str = "target/combined.wit";
+const COMMON_ARGUMENTS: [&str; 3] = ["--quiet", "--wit-path", "wit"];
 const COMMON_TYPES: &str = "quorate:common/types@0.1.0";
 
 /// The version of the interpreter that componentize-py embeds.
 const PYTHON_VERSION: &str = "3.14";
 
-pub(super) fn build(dir: &Path, project: &Project) -> anyhow::Result<()> {
-    componentize(dir, project, world_arguments(dir, project.world)?)
-}
-
-/// The interpreter's world includes the runtime's, whose modules get their usual names.
-pub(super) fn build_interpreter(dir: &Path, project: &Project) -> anyhow::Result<()> {
-    let mut arguments = vec![format!("--world={}", project.world.wit())];
+/// The arguments of componentize-py that select the world of the interpreter for workers from
+/// source. That world includes the runtime's, whose modules get their usual names.
+pub(in crate::plugin) fn interpreter_arguments(dir: &Path) -> anyhow::Result<Vec<String>> {
+    let mut arguments = Vec::from(COMMON_ARGUMENTS.map(str::to_owned));
+    arguments.push(format!("--world={}", World::Agent.wit()));
     arguments.extend(module_names(COMMON_TYPES, &add_http_world(dir)?.interfaces()));
-    componentize(dir, project, arguments)
+    Ok(arguments)
 }
 
-fn componentize(dir: &Path, project: &Project, world: Vec<String>) -> anyhow::Result<()> {
+pub(super) fn build(dir: &Path, project: &Project) -> anyhow::Result<()> {
+    let world = world_arguments(dir, project.world)?;
     let tool = COMPONENTIZE_PY.install_dir()?;
     let paths = [".", "target/runtime"].into_iter().chain(install_packages(dir)?);
     let entry = match project.world {
@@ -39,7 +39,7 @@ fn componentize(dir: &Path, project: &Project, world: Vec<String>) -> anyhow::Re
         World::Balancer | World::Failure => project.world.export(),
     };
     run(program(tool.join("bin/componentize-py"))
-        .args(["--quiet", "--wit-path", "wit"])
+        .args(COMMON_ARGUMENTS)
         .args(world)
         .args(["componentize", entry, "--output", &project.component()])
         .args(paths.flat_map(|path| ["--python-path", path]))
@@ -122,7 +122,7 @@ pub(super) fn test(dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Returns the folder of the packages, if the project has any.
-pub(in crate::plugin) fn install_packages(dir: &Path) -> anyhow::Result<Option<&'static str>> {
+fn install_packages(dir: &Path) -> anyhow::Result<Option<&'static str>> {
     if !dir.join(REQUIREMENTS).exists() {
         return Ok(None);
     }

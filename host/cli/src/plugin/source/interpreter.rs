@@ -1,19 +1,20 @@
-//! Builds the interpreter that runs a worker's source, and keeps it in the user's cache.
+//! Writes the project of a language's interpreter into the user's cache.
 //!
-//! An interpreter is an ordinary plugin project. Its folder is named after everything that goes into
-//! it, so a change of the source never rebuilds it, and a change of its packages does.
+//! The project's packaging script builds the interpreter, and knows everything else that is particular
+//! to the language. The folder is named after its files and tools, so each release has its own.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::Context as _;
 use quorate_types::Digest;
+use serde::Serialize;
 
-use crate::output::notice;
 use crate::plugin::build::{self, write};
-use crate::plugin::project::{Lang, Project, World};
+use crate::plugin::project::Lang;
 use crate::plugin::templates;
-use crate::plugin::tools::{COMPONENTIZE_PY, ESBUILD, STARLINGMONKEY, cache};
+use crate::plugin::tools::{COMPONENTIZE_PY, ESBUILD, STARLINGMONKEY, cache, program};
 
 include!(concat!(env!("OUT_DIR"), "/interpreter_files.rs"));
 
@@ -30,8 +31,6 @@ const WORLD: &str = "world agent {
 
 /// Exists once the project's files do.
 const WRITTEN: &str = ".written";
-/// The finished component. The build's own output could be a partial file.
-const COMPONENT: &str = "finished.wasm";
 
 /// A language in which a worker can be deployed from source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,17 +40,25 @@ pub(super) enum Language {
     Js,
 }
 
-pub(super) struct Interpreter {
-    pub(super) dir: PathBuf,
-    project: Project,
+/// The packaging script of a language.
+pub(super) struct Script {
+    /// Lacks the entry file and the output folder.
+    pub(super) command: Command,
+    pub(super) componentize: Option<Componentize>,
 }
 
-impl Interpreter {
-    /// Writes the project and installs its packages, unless the cache has them.
-    pub(super) fn prepare(
-        language: Language,
-        requirements: Option<String>,
-    ) -> anyhow::Result<Self> {
+/// The way in which Python's script runs componentize-py, in the project.
+#[derive(Serialize)]
+pub(super) struct Componentize {
+    program: PathBuf,
+    /// Those before the word `componentize`.
+    arguments: Vec<String>,
+    pythonpath: PathBuf,
+}
+
+impl Script {
+    /// Writes the project and installs its tools, unless the cache has them.
+    pub(super) fn prepare(language: Language) -> anyhow::Result<Self> {
         let (lang, name, embedded) = match language {
             Language::Python => (Lang::Python, "python", PYTHON),
             Language::Js => (Lang::Js, "js", JS),
@@ -64,37 +71,45 @@ impl Interpreter {
             ("wit/deps/worker/core.wit", CORE.to_owned()),
         ];
         files.extend(embedded.iter().map(|(path, text)| (*path, (*text).to_owned())));
-        files.extend(requirements.map(|text| ("requirements.txt", text)));
 
         let tools = [COMPONENTIZE_PY, STARLINGMONKEY, ESBUILD];
         let inputs = (&files, templates::runtime(lang), build::STARLINGMONKEY_RUNTIME, tools);
         let key = Digest::of(format!("{inputs:?}").as_bytes()).short();
-        let dir = cache()?.with_file_name("interpreters").join(format!("{name}-{key}"));
-        let project = Project::new("interpreter".to_owned(), World::Agent, lang);
+        let dir = cache()?.join("interpreters").join(format!("{name}-{key}"));
 
         let _lock = lock(&dir)?;
         if !dir.join(WRITTEN).exists() {
             files.iter().try_for_each(|(path, text)| write(&dir.join(path), text))?;
             build::write_runtime(&dir, lang)?;
+            if language == Language::Js {
+                build::write_starlingmonkey_runtime(&dir)?;
+            }
             write(&dir.join(WRITTEN), "")?;
         }
-        if language == Language::Python {
-            build::install_python_packages(&dir)?;
+
+        match language {
+            Language::Python => Self::python(&dir),
+            Language::Js => Self::js(&dir),
         }
-        Ok(Self { dir, project })
     }
 
-    /// Returns the component, which is built at first use.
-    pub(super) fn component(&self) -> anyhow::Result<Vec<u8>> {
-        let finished = self.dir.join(COMPONENT);
+    fn python(dir: &Path) -> anyhow::Result<Self> {
+        let tool = COMPONENTIZE_PY.install_dir()?;
+        let componentize = Componentize {
+            program: tool.join("bin/componentize-py"),
+            arguments: build::python_interpreter_arguments(dir)?,
+            pythonpath: tool,
+        };
 
-        let _lock = lock(&self.dir)?;
-        if !finished.exists() {
-            notice("building the interpreter (first use only); the cluster then compiles it once");
-            let built = build::build_interpreter(&self.dir, &self.project)?;
-            fs::rename(built, &finished).context("cannot store the interpreter")?;
-        }
-        fs::read(&finished).with_context(|| format!("cannot read {}", finished.display()))
+        let mut command = program("python3");
+        command.arg(dir.join("package.py"));
+        Ok(Self { command, componentize: Some(componentize) })
+    }
+
+    fn js(dir: &Path) -> anyhow::Result<Self> {
+        let mut command = program("node");
+        command.arg(dir.join("package.mjs")).env("NODE_PATH", build::prepare_js_interpreter(dir)?);
+        Ok(Self { command, componentize: None })
     }
 }
 
