@@ -15,6 +15,7 @@ use super::sign::default_plugin_name;
 use crate::args::plugin::PullArgs;
 use crate::exit::{Exit, fatal};
 use crate::output::{Output, Table, quote};
+use crate::plugin::parts::Parts;
 use crate::plugin::{PluginRef, read_for_upload};
 
 pub(crate) async fn find(client: &Client, plugin: &PluginRef) -> anyhow::Result<Release> {
@@ -28,7 +29,8 @@ pub(crate) async fn find(client: &Client, plugin: &PluginRef) -> anyhow::Result<
 }
 
 pub(super) async fn push(client: &Client, file: &Path, output: Output) -> anyhow::Result<()> {
-    let component = read_for_upload(file)?;
+    let parts = Parts::split(read_for_upload(file)?.into())?;
+    let component = parts.main.clone();
     let path = file.display();
     let releases = client.registry().await?.releases;
     // Versions are immutable, so suggest the next unused one.
@@ -50,16 +52,16 @@ pub(super) async fn push(client: &Client, file: &Path, output: Output) -> anyhow
         return Err(fatal(Exit::Conflict, message, sign(&manifest.name)));
     }
     let size = u64::try_from(component.len())?;
-    let stored = crate::commands::upload(client, component.into()).await?;
+    let digest = parts.upload(client).await?;
     let (name, version, publisher) = (manifest.name, manifest.version, manifest.publisher);
-    let release = Release { name, version, publisher, digest: stored.sha256, size };
+    let release = Release { name, version, publisher, digest, size };
     client.change_registry(&RegistryChange::Add(release.clone())).await?;
     output.item(&release, |release| rows(std::slice::from_ref(release), &[]))
 }
 
 pub(super) async fn pull(client: &Client, args: &PullArgs, output: Output) -> anyhow::Result<()> {
     let release = find(client, &args.plugin).await?;
-    let component = client.get_blob(release.digest).await?;
+    let component = Parts::download(client, release.digest).await?.join()?;
     let file = save(&component, args.to.as_deref(), &release.name)?;
     output.item(&release, |release| {
         let mut table = rows(std::slice::from_ref(release), &[]);

@@ -17,6 +17,7 @@ use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
 use crate::output::progress::Progress;
 use crate::output::{Output, Table};
+use crate::plugin::parts::stored_digest;
 use crate::plugin::{read, warn_of_fake_network};
 
 #[derive(Serialize)]
@@ -55,7 +56,7 @@ pub(super) fn run(args: &CheckArgs, launch: &Launch, output: Output) -> anyhow::
     }
     drop(progress);
     let failed = checks.iter().filter(|check| !check.passed).count();
-    let digest = Digest::of(&component);
+    let digest = stored_digest(&component);
     output.list(&CheckReport { passed: failed == 0, digest, checks: &checks }, &checks, rows)?;
     if failed == 0 {
         return Ok(());

@@ -4,6 +4,7 @@
 
 use std::path::PathBuf;
 
+use quorate_node::source::signed_part;
 use quorate_registry::{PackageRef, PullError};
 use quorate_types::Digest;
 use quorate_types::plugin::{Manifest, PublisherKey};
@@ -14,6 +15,7 @@ use crate::args::plugin::PullArgs;
 use crate::exit::{Exit, fatal};
 use crate::output::{Output, Table, notice, quote};
 use crate::plugin::PluginRef;
+use crate::plugin::parts::stored_digest;
 
 #[derive(Serialize)]
 struct PullReport {
@@ -33,7 +35,7 @@ pub(super) fn pull(package: &PackageRef, args: &PullArgs, output: Output) -> any
     let version = args.plugin.version.to_string();
     let component = quorate_registry::pull(package, &version, args.registry.as_ref())
         .map_err(|error| explain(&args.plugin, error))?;
-    let manifest = quorate_signing::verify_plugin(&component)?;
+    let manifest = quorate_signing::verify_plugin(signed_part(&component))?;
     if let Some(manifest) = &manifest {
         check_requested(manifest, &args.plugin)?;
     }
@@ -41,7 +43,7 @@ pub(super) fn pull(package: &PackageRef, args: &PullArgs, output: Output) -> any
     let pulled = PullReport {
         plugin: args.plugin.to_string(),
         publisher: manifest.map(|manifest| manifest.publisher),
-        digest: Digest::of(&component),
+        digest: stored_digest(&component),
         bytes: component.len(),
         file,
     };

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use quorate_node::conformance::{agent_name, world_of};
-use quorate_node::source::Source;
+use quorate_node::source::{Bundle, Source};
 use quorate_node::{Class, ComponentInfo, Grant};
 use quorate_types::Digest;
 use quorate_types::plugin::Manifest;
@@ -16,6 +16,7 @@ use crate::args::plugin::{InspectArgs, SignArgs};
 use crate::context;
 use crate::exit::{Exit, fatal};
 use crate::output::{Output, Table, notice, quote};
+use crate::plugin::parts::Parts;
 use crate::plugin::read;
 use crate::plugin::source::is_source;
 
@@ -106,8 +107,10 @@ pub(super) fn sign(args: &SignArgs, output: Output) -> anyhow::Result<()> {
         },
         publisher: quorate_signing::publisher_of(&seed),
     };
-    let signed = quorate_signing::sign_plugin(&component, manifest.clone(), &seed);
-    fs::write(file, &signed).with_context(|| format!("cannot write {}", file.display()))?;
+    // The signature of a worker's manifest covers the layers, through their digests.
+    let mut parts = Parts::split(component.clone().into())?;
+    parts.main = quorate_signing::sign_plugin(&parts.main, manifest.clone(), &seed).into();
+    fs::write(file, parts.join()?).with_context(|| format!("cannot write {}", file.display()))?;
     if is_new {
         notice(&format!(
             "created the key {}; keep it secret, because anyone who has it can sign as you",
@@ -116,7 +119,7 @@ pub(super) fn sign(args: &SignArgs, output: Output) -> anyhow::Result<()> {
     }
     output.item(&manifest, |manifest| {
         let mut table = fields(Some(manifest));
-        table.field("digest", Digest::of(&signed));
+        table.field("digest", Digest::of(&parts.main));
         table
     })?;
     let imports_files = ComponentInfo::read(&component).is_ok_and(|it| it.imports_files());
@@ -138,8 +141,10 @@ pub(super) fn inspect(args: &InspectArgs, output: Output) -> anyhow::Result<()> 
     let component = read(&args.file)?;
     let path = args.file.display();
     let invalid = |reason: String| fatal(Exit::CheckFailed, format!("{path}: {reason}"), "");
+    let bundle = Bundle::read(&component).map_err(|error| invalid(error.to_string()))?;
+    let stored = bundle.map_or(&component[..], |bundle| bundle.manifest);
     let manifest =
-        quorate_signing::verify_plugin(&component).map_err(|error| invalid(error.to_string()))?;
+        quorate_signing::verify_plugin(stored).map_err(|error| invalid(error.to_string()))?;
     let outline = ComponentInfo::read(&component).map_err(|error| invalid(error.to_string()))?;
     let world = world_name(&component, &args.file)?;
     let class = if world == "agent" { Class::of_agent } else { Class::of_policy };
@@ -148,7 +153,7 @@ pub(super) fn inspect(args: &InspectArgs, output: Output) -> anyhow::Result<()> 
         Ok(Class::Interpreted) => "interpreted",
         Err(_too_large) => "too large for a node",
     };
-    let (bytes, digest) = (component.len(), Digest::of(&component));
+    let (bytes, digest) = (component.len(), Digest::of(stored));
     let report = InspectReport { world, class, bytes, digest, imports: outline.imports, manifest };
     output.item(&report, |report| {
         let mut table = fields(report.manifest.as_ref());

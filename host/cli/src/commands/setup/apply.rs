@@ -1,7 +1,6 @@
 //! `quorate apply`: reads a file, checks it, prints the differences and makes the changes.
 
 use std::collections::BTreeSet;
-use std::collections::btree_map::Entry;
 use std::path::Path;
 
 use anyhow::anyhow;
@@ -16,6 +15,7 @@ use serde::Serialize;
 
 use super::builtins::Builtins;
 use super::check::check;
+use super::components::{download_component, parts_of};
 use super::file::{Desired, SetupFile};
 use super::live::Live;
 use super::plan::{Action, Change, Diff, Plan};
@@ -79,9 +79,7 @@ impl Session<'_> {
 
         // Stored plugins are checked and ordered like those in files.
         for digest in desired.entries.values().filter_map(|entry| entry.definition.component()) {
-            if let Entry::Vacant(missing) = desired.blobs.entry(digest) {
-                missing.insert(self.client.get_blob(digest).await?);
-            }
+            download_component(&self.client, digest, &mut desired.blobs).await?;
         }
         desired.default_error_modes();
         live.read(&self.client, &desired.namespaces).await?;
@@ -179,6 +177,10 @@ impl Session<'_> {
         }
 
         stored.extend(change.before.iter().flat_map(Definition::blobs));
+        let component = change.after.as_ref().and_then(Definition::component);
+        if let Some(component) = component.filter(|digest| stored.insert(*digest)) {
+            parts_of(component, &desired.blobs).upload(&self.client).await?;
+        }
         for digest in change.after.iter().flat_map(Definition::blobs) {
             if stored.insert(digest) {
                 upload(&self.client, desired.blobs[&digest].clone()).await?;

@@ -16,6 +16,7 @@ use quorate_types::queue::ScopedName;
 use quorate_types::schedule::ScheduleSpec;
 use quorate_types::service::Consistency::Linearizable;
 
+use super::components::parts_of;
 use super::file::{Desired, Entry};
 use super::live::Live;
 use super::plan::{Change, Plan, caps};
@@ -175,7 +176,8 @@ impl<'a> Checker<'a> {
         warn_of_capabilities(spec.capabilities.as_ref().map_or(&[], |set| set.names()));
         let component = self.component(digest, "agent")?;
         warn_of_fake_network(format_args!("deployment {id}"), component);
-        let declared = self.agents.check(component, spec).map_err(anyhow::Error::msg)?;
+        let file = parts_of(digest, &self.desired.blobs).join()?;
+        let declared = self.agents.check(&file, spec).map_err(anyhow::Error::msg)?;
 
         if let Some((old, new)) = self.live.plugins.get(id).zip(declared) {
             ensure!(

@@ -13,6 +13,7 @@ use quorate_types::{Digest, Payload};
 use serde_json::json;
 
 use super::builtins::Builtins;
+use super::components::{download_component, parts_of};
 use super::file::{Artifact, SetupFile, keys_of};
 use super::live::Live;
 use super::{Blobs, Definition, Definitions, FILE_NAME};
@@ -20,6 +21,7 @@ use crate::args::setup::ExportArgs;
 use crate::commands::Session;
 use crate::exit::{Exit, fatal};
 use crate::output::notice;
+use crate::plugin::parts::{LAYERS_FOLDER, Parts};
 
 const FOLDER_NAME: &str = "setup-files";
 /// Leaves space for a digest and an extension within a file system's 255 bytes.
@@ -46,11 +48,17 @@ impl Session<'_> {
         };
         live.read(&self.client, &namespaces).await?;
         live.definitions.retain(|id, _definition| only.is_none() || id.namespace() == only);
-        let blobs = download(&self.client, &live.definitions).await?;
+        let mut blobs = download(&self.client, &live.definitions).await?;
 
-        // The file names a built-in plugin, whichever build of it is in use.
         for digest in live.definitions.values_mut().filter_map(Definition::component_mut) {
-            *digest = live.builtins.current(*digest);
+            // A worker that was uploaded as one file is applied as a manifest and its layers.
+            let parts = Parts::split(blobs[digest].clone())?;
+            let main = Digest::of(&parts.main);
+            blobs.extend(parts.layers()?);
+            blobs.insert(main, parts.main);
+
+            // The file names a built-in plugin, whichever build of it is in use.
+            *digest = live.builtins.current(main);
         }
 
         let is_whole_cluster = only.is_none() && live.registry.is_some();
@@ -91,6 +99,9 @@ async fn download(client: &Client, definitions: &Definitions) -> anyhow::Result<
     let mut blobs = Blobs::new();
     for digest in definitions.values().flat_map(Definition::blobs).collect::<BTreeSet<_>>() {
         blobs.insert(digest, client.get_blob(digest).await?);
+    }
+    for component in definitions.values().filter_map(Definition::component) {
+        download_component(client, component, &mut blobs).await?;
     }
 
     for definition in definitions.values() {
@@ -195,8 +206,24 @@ impl Folder<'_> {
             path += extension;
             fs::write(self.dir.join(&path), content)?;
         }
+        if kind == Artifact::Component {
+            self.place_layers(digest, &self.dir.join(&path))?;
+        }
         self.paths.insert((kind, digest), path.clone());
         Ok(path)
+    }
+
+    /// Writes the layers of a manifest beside its `file`, so that an edit changes only the manifest.
+    fn place_layers(&self, component: Digest, file: &Path) -> anyhow::Result<()> {
+        let folder = file.with_file_name(LAYERS_FOLDER);
+        for (digest, content) in parts_of(component, self.blobs).layers()? {
+            let layer = folder.join(digest.to_string());
+            if !layer.exists() {
+                fs::create_dir_all(&folder)?;
+                fs::write(layer, content)?;
+            }
+        }
+        Ok(())
     }
 }
 

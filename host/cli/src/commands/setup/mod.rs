@@ -7,6 +7,7 @@
 mod apply;
 mod builtins;
 mod check;
+mod components;
 mod export;
 mod file;
 mod live;
