@@ -46,17 +46,17 @@ fn single_attempt(capability: &str, input: Payload) -> TaskSpec {
 }
 
 /// The data directory of the node with this index.
-fn data_dir(cluster: &TestCluster, node: usize) -> PathBuf {
+pub(crate) fn data_dir(cluster: &TestCluster, node: usize) -> PathBuf {
     cluster.path(&format!("node-{}/data", node + 1))
 }
 
-fn blob_file(data_dir: &Path, digest: Digest) -> PathBuf {
+pub(crate) fn blob_file(data_dir: &Path, digest: Digest) -> PathBuf {
     let name = digest.to_string();
     data_dir.join("blobs").join(&name[..2]).join(name)
 }
 
 /// The blobs that have a file in this data directory.
-fn stored_blobs(data_dir: &Path) -> Vec<Digest> {
+pub(crate) fn stored_blobs(data_dir: &Path) -> Vec<Digest> {
     let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
     let files = entries(data_dir.join("blobs")).flat_map(|folder| entries(folder.path()));
     files.filter_map(|file| file.file_name().to_str()?.parse().ok()).collect()

@@ -6,7 +6,10 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use quorate_node::builtin::testing::WORKFLOW_PROBE;
+use quorate_node::source::{Description, Source};
+use quorate_types::deployment::{DeploymentName, DeploymentSpec};
 use quorate_types::doctor::SLOT_LOADING;
+use quorate_types::layers::Layers;
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::{Payload, TaskSpec, TaskState};
 use reqwest::Method;
@@ -15,7 +18,7 @@ use serde_json::{Value, json};
 use super::api::{Api, assert_recorded_responses, assert_responses, text};
 use super::fixture::{Fixture, SERVING_LEVEL, feature_levels, raise_to_newest};
 use super::level26::{assert_retry_from_step, assert_session_continues};
-use crate::harness::{TIMEOUT, client, finished, until_async};
+use crate::harness::{TIMEOUT, assert_mentions, client, finished, until_async};
 
 const NEW: &str = "v16/new.tar.gz";
 const LEVEL_1: &str = "v16/unraised1.tar.gz";
@@ -118,6 +121,23 @@ async fn stored_dead_letters_are_kept_whole_from_the_raise_on() {
     assert_responses(&fixture, &of_tasks).await;
     assert_retry_from_step(&api, NAMESPACE).await;
     fixture.raise_and_verify().await;
+}
+
+/// A server of release 0.1.0 would collect the layers.
+#[tokio::test(flavor = "multi_thread")]
+async fn worker_with_layers_is_refused_before_the_raise() {
+    let Some(mut fixture) = Fixture::unpack_at_its_date(NEW, 3) else { return };
+    let client = fixture.start().await;
+
+    let interpreter = client.put_blob(WORKFLOW_PROBE.into()).await.expect("stored").sha256;
+    let layers = Layers { interpreter, packages: None }.encode();
+    let description = Description { name: "app".to_owned(), ..Description::default() };
+    let manifest = Source { interpreter: &layers, description, archive: &[0; 1024] }.encode();
+    let digest = client.put_blob(manifest.into()).await.expect("stored").sha256;
+
+    let id = DeploymentName::new(NAMESPACE, "app");
+    let error = client.deploy(&id, digest, &DeploymentSpec::default()).await.expect_err("refused");
+    assert_mentions(&error.to_string(), &["needs feature level 28", "feature-level raise"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

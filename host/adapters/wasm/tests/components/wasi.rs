@@ -9,8 +9,8 @@ use quorate_types::progress::{AgentUpdate, Listener};
 use quorate_types::service::{BorrowedFuture, ReplyFuture, Source};
 use quorate_types::{Digest, Payload, RequestError};
 use quorate_wasm::{
-    AdmitError, AgentEnv, AgentFault, AgentHost, AgentInstance, AgentLimits, AgentSettings, Grant,
-    Grants, Level, Work,
+    AdmitError, AgentComponent, AgentEnv, AgentFault, AgentHost, AgentInstance, AgentLimits,
+    AgentSettings, Grant, Grants, Level, Work,
 };
 
 use crate::agents::work;
@@ -88,8 +88,11 @@ pub(crate) struct Guest {
 
 impl Guest {
     pub(crate) fn start(probe: Probe, grants: Grants) -> Self {
+        Self::of(probe, &HOST.admit(&probe.bytes(), grants).unwrap())
+    }
+
+    pub(crate) fn of(probe: Probe, component: &Arc<AgentComponent>) -> Self {
         let node = Arc::new(Node::default());
-        let component = HOST.admit(&probe.bytes(), grants).unwrap();
         Self { probe, instance: component.start(Arc::clone(&node) as _, 7), node }
     }
 
