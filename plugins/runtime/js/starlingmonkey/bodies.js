@@ -1,15 +1,89 @@
-// The bodies of requests and responses. The engine reads a `Blob` or `FormData` in tasks of its own
-// event loop, which event-loop.js would hold up, so both become plain streams here.
+// `Request` and `Response`. The engine's own drop headers, throw on text that is not UTF-8, and read a
+// `Blob` or `FormData` in tasks of the engine's event loop, which event-loop.js would hold up.
 
+export const REDIRECTS = [301, 302, 303, 307, 308];
+export const STATUSES_WITHOUT_BODY = [204, 205, 304];
+const USUAL_METHOD = /^(DELETE|GET|HEAD|OPTIONS|POST|PUT)$/i;
+const REQUEST_DEFAULTS = { cache: "default", credentials: "same-origin", keepalive: false, mode: "cors", redirect: "follow" };
+
+const EngineResponse = globalThis.Response;
 const encoder = new TextEncoder();
+const decoder = new TextDecoder();
 
-Blob.prototype.stream = function () {
+// The engine does not tell whether a stream has been read.
+const opened = new WeakSet();
+const { getReader } = ReadableStream.prototype;
+
+ReadableStream.prototype.getReader = function (options) {
+  opened.add(this);
+  return getReader.call(this, options);
+};
+
+ReadableStream.prototype.values = function ({ preventCancel = false } = {}) {
+  const reader = this.getReader();
+  let isDone = false;
+  const release = () => {
+    isDone = true;
+    reader.releaseLock();
+  };
+  const onChunk = (chunk) => {
+    if (chunk.done && !isDone) release();
+    return chunk;
+  };
+  const onError = (error) => {
+    if (!isDone) release();
+    throw error;
+  };
+
+  return {
+    next: () => (isDone ? Promise.resolve({ value: undefined, done: true }) : reader.read().then(onChunk, onError)),
+    async return(value) {
+      if (isDone) return { value, done: true };
+
+      const cancelled = preventCancel ? undefined : reader.cancel(value);
+      release();
+      await cancelled;
+      return { value, done: true };
+    },
+    [Symbol.asyncIterator]() {
+      return this;
+    },
+  };
+};
+ReadableStream.prototype[Symbol.asyncIterator] = ReadableStream.prototype.values;
+
+function streamOf(content) {
   const pull = async (controller) => {
-    if (this.size > 0) controller.enqueue(new Uint8Array(await this.arrayBuffer()));
+    const bytes = await readAll(content);
+    if (bytes.length > 0) controller.enqueue(bytes);
     controller.close();
   };
   return new ReadableStream({ pull }, { highWaterMark: 0 });
+}
+
+Blob.prototype.stream = function () {
+  return streamOf(this);
 };
+
+/** Returns the bytes of a body's content, in a buffer of their own. */
+export async function readAll(content) {
+  if (content instanceof Blob) return new Uint8Array(await content.arrayBuffer());
+  if (!(content instanceof ReadableStream)) return content?.slice() ?? new Uint8Array();
+
+  const parts = [];
+  for await (const part of content) {
+    if (!(part instanceof Uint8Array)) throw new TypeError("Received non-Uint8Array chunk");
+    parts.push(part);
+  }
+
+  const whole = new Uint8Array(parts.reduce((length, part) => length + part.length, 0));
+  let at = 0;
+  for (const part of parts) {
+    whole.set(part, at);
+    at += part.length;
+  }
+  return whole;
+}
 
 function encodeForm(form) {
   const boundary = `----form${Math.random().toString(36).slice(2)}${Math.random().toString(36).slice(2)}`;
@@ -25,64 +99,211 @@ function encodeForm(form) {
   return new Blob([...parts, `--${boundary}--\r\n`], { type: `multipart/form-data; boundary=${boundary}` });
 }
 
-/** Returns a body as `content`, which is bytes or a stream, with the content type that it implies. */
-export async function extract(body) {
-  if (body === undefined || body === null) return {};
+function streamOfIterable(iterable) {
+  const iterator = iterable[Symbol.asyncIterator]();
+  async function pull(controller) {
+    const { done, value } = await iterator.next();
+    if (done) controller.close();
+    else controller.enqueue(typeof value === "string" ? encoder.encode(value) : value);
+  }
+  return new ReadableStream({ pull, cancel: () => iterator.return?.() }, { highWaterMark: 0 });
+}
+
+// Returns a body as `content`, which is bytes, a blob or a stream, with the content type that it implies.
+function extract(body) {
+  if (body === undefined || body === null) return { content: null };
   if (body instanceof ReadableStream) return { content: body };
   if (body instanceof FormData) return extract(encodeForm(body));
-  if (body instanceof Blob) return { content: new Uint8Array(await body.arrayBuffer()), type: body.type };
+  if (body instanceof Blob) return { content: body, type: body.type };
   if (body instanceof ArrayBuffer) return { content: new Uint8Array(body.slice(0)) };
   if (ArrayBuffer.isView(body)) return { content: new Uint8Array(body.buffer, body.byteOffset, body.byteLength).slice() };
+  if (body[Symbol.asyncIterator]) return { content: streamOfIterable(body) };
 
   const type = body instanceof URLSearchParams ? "application/x-www-form-urlencoded" : "text/plain";
   return { content: encoder.encode(String(body)), type: `${type};charset=UTF-8` };
 }
 
-function construct(body, create) {
-  const blob = body instanceof FormData ? encodeForm(body) : body;
-  if (!(blob instanceof Blob)) return create(body);
+/** Returns a message's content, which can be taken only once. */
+export let takeContent;
+let copyContent;
 
-  const message = create(blob.stream());
-  if (blob.type && !message.headers.has("content-type")) message.headers.set("content-type", blob.type);
-  return message;
-}
+class Body {
+  #content;
+  #headers;
+  #isUsed = false;
 
-globalThis.Request = new Proxy(Request, {
-  construct: (Class, [input, init], target) =>
-    construct(init?.body, (body) => Reflect.construct(Class, [input, body === init?.body ? init : { ...init, body }], target)),
-});
+  static {
+    takeContent = (message) => {
+      message.#checkUnused();
+      message.#isUsed = message.#content !== null;
+      return message.#content;
+    };
 
-globalThis.Response = new Proxy(Response, {
-  construct: (Class, [given, init], target) => construct(given, (body) => Reflect.construct(Class, [body, init], target)),
-});
+    copyContent = (message) => {
+      message.#checkUnused();
+      if (!(message.#content instanceof ReadableStream)) return message.#content;
 
-export function withBody({ status, statusText, headers, url, redirected }, body) {
-  return Object.defineProperties(new Response(body, { status, statusText, headers }), {
-    url: { value: url },
-    redirected: { value: redirected },
-  });
-}
-
-for (const { prototype } of [Request, Response]) {
-  prototype.bytes ??= async function () {
-    return new Uint8Array(await this.arrayBuffer());
-  };
-}
-
-// A response's body cannot be replaced, so the original reads its half through a second copy.
-Response.prototype.clone = function () {
-  const [own, other] = (this.body?.tee() ?? [null, null]).map((body) => withBody(this, body));
-  for (const name of ["body", "bodyUsed"]) Object.defineProperty(this, name, { get: () => own[name], configurable: true });
-  for (const name of ["arrayBuffer", "blob", "formData", "json", "text"]) this[name] = () => own[name]();
-  return other;
-};
-
-ReadableStream.prototype[Symbol.asyncIterator] ??= async function* () {
-  const reader = this.getReader();
-  try {
-    for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) yield chunk.value;
-  } finally {
-    reader.releaseLock();
-    await this.cancel();
+      const [own, copy] = message.#content.tee();
+      message.#content = own;
+      return copy;
+    };
   }
-};
+
+  constructor(body, headers) {
+    const { content, type } = extract(body);
+    this.#content = content;
+    this.#headers = new Headers(headers ?? undefined);
+    if (type && !this.#headers.has("content-type")) this.#headers.set("content-type", type);
+  }
+
+  get headers() {
+    return this.#headers;
+  }
+
+  get body() {
+    if (this.#content !== null && !(this.#content instanceof ReadableStream)) this.#content = streamOf(this.#content);
+    return this.#content;
+  }
+
+  get bodyUsed() {
+    return this.#isUsed || opened.has(this.#content) || this.#content?.locked === true;
+  }
+
+  async bytes() {
+    return readAll(takeContent(this));
+  }
+
+  async arrayBuffer() {
+    return (await readAll(takeContent(this))).buffer;
+  }
+
+  async text() {
+    return decoder.decode(await readAll(takeContent(this)));
+  }
+
+  async json() {
+    return JSON.parse(decoder.decode(await readAll(takeContent(this))));
+  }
+
+  async blob() {
+    const type = this.#headers.get("content-type")?.replace(/\s*;\s*/g, ";");
+    return new Blob([await readAll(takeContent(this))], { type: type ?? "" });
+  }
+
+  async formData() {
+    const headers = { "content-type": this.#headers.get("content-type") ?? "" };
+    return new EngineResponse(await readAll(takeContent(this)), { headers }).formData();
+  }
+
+  #checkUnused() {
+    if (this.bodyUsed) throw new TypeError("Body is unusable: Body has already been read");
+  }
+}
+
+// Gives a class a read-only property for each field of its instances' `head`.
+function exposeHead(Class, tag, headOf, names) {
+  const { prototype } = Object.defineProperty(Class, "name", { value: tag });
+  Object.defineProperty(prototype, Symbol.toStringTag, { value: tag, configurable: true });
+  for (const name of names) {
+    const get = function () {
+      return headOf(this)[name];
+    };
+    Object.defineProperty(prototype, name, { get, enumerable: true, configurable: true });
+  }
+}
+
+function parseUrl(text) {
+  try {
+    return new URL(text);
+  } catch (cause) {
+    throw new TypeError(`Failed to parse URL from ${text}`, { cause });
+  }
+}
+
+export class Request extends Body {
+  #head = {};
+  #signal;
+
+  static {
+    exposeHead(this, "Request", (request) => request.#head, ["url", "method", ...Object.keys(REQUEST_DEFAULTS)]);
+  }
+
+  constructor(input, init) {
+    const base = input instanceof Request ? input : undefined;
+    const url = parseUrl(base?.url ?? String(input));
+    if (url.username || url.password) throw new TypeError("Request cannot be constructed from a URL that includes credentials");
+
+    const given = String(init?.method ?? base?.method ?? "GET");
+    const method = USUAL_METHOD.test(given) ? given.toUpperCase() : given;
+    const body = init?.body ?? (base && takeContent(base)) ?? null;
+    if (body !== null && (method === "GET" || method === "HEAD")) throw new TypeError("Request with GET/HEAD method cannot have body.");
+
+    super(body, init?.headers ?? base?.headers);
+    this.#head = { url: url.href, method };
+    for (const name in REQUEST_DEFAULTS) this.#head[name] = init?.[name] ?? base?.[name] ?? REQUEST_DEFAULTS[name];
+    this.#signal = init?.signal ?? base?.signal;
+  }
+
+  get signal() {
+    return (this.#signal ??= new AbortController().signal);
+  }
+
+  get duplex() {
+    return "half";
+  }
+
+  clone() {
+    return new Request(this, { body: copyContent(this) });
+  }
+}
+
+/** Returns a response with fields that its constructor does not take, such as `url`. */
+export let responseOf;
+
+export class Response extends Body {
+  #head;
+
+  static {
+    exposeHead(this, "Response", (response) => response.#head, ["status", "statusText", "type", "url", "redirected"]);
+
+    responseOf = (body, { headers, ...head }) => {
+      const response = new Response(body, { headers });
+      Object.assign(response.#head, head);
+      return response;
+    };
+  }
+
+  static error() {
+    return responseOf(null, { status: 0, type: "error" });
+  }
+
+  static redirect(url, status = 302) {
+    if (!REDIRECTS.includes(status)) throw new RangeError(`Invalid status code ${status}`);
+    return new Response(null, { status, headers: { location: parseUrl(url).href } });
+  }
+
+  static json(value, init) {
+    const text = JSON.stringify(value);
+    if (text === undefined) throw new TypeError("Value is not JSON serializable");
+    return new Response(new Blob([text], { type: "application/json" }), init);
+  }
+
+  constructor(body = null, init = undefined) {
+    const status = Math.trunc(init?.status ?? 200);
+    if (!(status >= 200 && status <= 599)) throw new RangeError('init["status"] must be in the range of 200 to 599, inclusive.');
+    if (body !== null && STATUSES_WITHOUT_BODY.includes(status)) throw new TypeError(`Response constructor: Invalid response status code ${status}`);
+
+    super(body, init?.headers);
+    this.#head = { status, statusText: String(init?.statusText ?? ""), type: "default", url: "", redirected: false };
+  }
+
+  get ok() {
+    return this.#head.status >= 200 && this.#head.status < 300;
+  }
+
+  clone() {
+    return responseOf(copyContent(this), { ...this.#head, headers: this.headers });
+  }
+}
+
+Object.assign(globalThis, { Request, Response });

@@ -9,6 +9,11 @@ import { poll } from "wasi:io/poll@0.2.1";
 
 // A poll costs as much as many tasks, so a busy loop makes one only after this many rounds.
 const ROUNDS_PER_POLL = 8;
+// A poll's cost grows with its pollables. Beyond this many, those that an earlier poll found idle are
+// left out for a while, so that many idle requests do not slow down each step of a busy one.
+const FEW_WAITS = 32;
+const REST_MS_PER_WAIT = 0.02;
+const RECEIVED_BYTES_MAX = 2 << 20;
 const DISPOSE = Symbol.dispose ?? Symbol.for("dispose");
 
 const engineTimeout = globalThis.setTimeout;
@@ -17,10 +22,15 @@ const engineBlobStream = Blob.prototype.stream;
 // The tasks of the current round and of the next one. A cancelled task has no `run`.
 let round = [];
 let next = [];
+// The tasks that precede all others.
+const urgent = [];
 // Ordered by their due time.
 const timers = [];
 // The callback for each pollable.
 const waits = new Map();
+// The pollables that no poll of all has seen yet, and the time of the next such poll.
+const recent = new Set();
+let fullPollDue = 0;
 // A pollable that becomes ready no later than the first timer is due.
 let alarm;
 // An alarm may ring a moment before `performance.now()` reaches its due time.
@@ -31,6 +41,17 @@ let isScheduled = false;
 const now = () => Math.max(performance.now(), lastAlarmDue);
 
 export const drop = (resource) => resource?.[DISPOSE]();
+
+/** The engine frees what the host has handed over only when an export returns. `onFull` can make one return. */
+export const received = { bytes: 0, onFull: undefined };
+
+export function countReceived(bytes) {
+  received.bytes += bytes;
+  if (received.bytes < RECEIVED_BYTES_MAX) return;
+
+  received.bytes = 0;
+  received.onFull?.();
+}
 
 function schedule() {
   if (isScheduled) return;
@@ -52,31 +73,49 @@ export function soon(run) {
 
 /** Runs `run` after all microtasks, but before any other task. */
 export function first(run) {
-  round.unshift({ run });
+  urgent.push({ run });
   schedule();
+}
+
+// The index of the first timer that is due later.
+function indexAfter(due) {
+  let low = 0;
+  let high = timers.length;
+  while (low < high) {
+    const middle = (low + high) >>> 1;
+    if (timers[middle].due > due) high = middle;
+    else low = middle + 1;
+  }
+  return low;
 }
 
 /** Runs `run` after a delay. Returns a task for `cancel`. */
 export function after(ms, run) {
   const task = { run, due: now() + ms };
-  let at = timers.length;
-  while (at > 0 && timers[at - 1].due > task.due) at--;
-  timers.splice(at, 0, task);
+  timers.splice(indexAfter(task.due), 0, task);
   schedule();
   return task;
 }
 
 export function cancel(task) {
   task.run = undefined;
-  const at = timers.indexOf(task);
-  if (at >= 0) timers.splice(at, 1);
+  for (let at = indexAfter(task.due) - 1; at >= 0 && timers[at].due === task.due; at--) {
+    if (timers[at] === task) return void timers.splice(at, 1);
+  }
+}
+
+function endWait(pollable) {
+  if (!waits.delete(pollable)) return;
+  recent.delete(pollable);
+  drop(pollable);
 }
 
 /** Runs `run` once a pollable is ready, and drops the pollable. The result ends the wait early. */
 export function whenReady(pollable, run) {
   waits.set(pollable, run);
+  recent.add(pollable);
   schedule();
-  return () => waits.delete(pollable) && drop(pollable);
+  return () => endWait(pollable);
 }
 
 /** Waits for a pollable without running any task, and drops it. */
@@ -92,22 +131,31 @@ function setAlarm(due) {
 }
 
 function pollOnce() {
-  if (next.length > 0) setAlarm(now());
-  else if (timers.length > 0) setAlarm(timers[0].due);
+  const isFull = waits.size <= FEW_WAITS || now() >= fullPollDue;
+  const due = Math.min(next.length > 0 ? now() : Infinity, timers[0]?.due ?? Infinity, isFull ? Infinity : fullPollDue);
+  if (due < Infinity) setAlarm(due);
 
-  const pollables = [...waits.keys()];
+  const pollables = Array.from(isFull ? waits.keys() : recent);
   if (alarm) pollables.push(alarm.pollable);
-  for (const index of poll(pollables)) {
+  const ready = poll(pollables);
+  countReceived(4 * (ready.length + 8));
+
+  for (const index of ready) {
     const pollable = pollables[index];
     if (pollable === alarm?.pollable) {
       lastAlarmDue = Math.max(lastAlarmDue, alarm.due);
       alarm = undefined;
+      drop(pollable);
     } else {
       next.push({ run: waits.get(pollable) });
-      waits.delete(pollable);
+      endWait(pollable);
     }
-    drop(pollable);
   }
+
+  if (!isFull) return;
+  recent.clear();
+  // Without the `clock` grant, no alarm could end the rest.
+  if (performance.now() > 0) fullPollDue = now() + waits.size * REST_MS_PER_WAIT;
 }
 
 function beginRound() {
@@ -121,9 +169,9 @@ function beginRound() {
 
 function tick() {
   isScheduled = false;
-  if (round.length === 0) beginRound();
+  if (urgent.length + round.length === 0) beginRound();
 
-  const task = round.shift();
-  if (round.length + next.length + timers.length + waits.size > 0) schedule();
+  const task = urgent.shift() ?? round.shift();
+  if (urgent.length + round.length + next.length + timers.length + waits.size > 0) schedule();
   task?.run?.();
 }

@@ -4,10 +4,12 @@
 import { handle } from "wasi:http/outgoing-handler@0.2.1";
 import { Fields, OutgoingBody, OutgoingRequest } from "wasi:http/types@0.2.1";
 
-import { blockUntil, drop, whenReady } from "./event-loop.js";
+import { blockUntil, countReceived, drop, whenReady } from "./event-loop.js";
 
 const READ_BYTES_MAX = 65_536n;
 const METHODS = ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"];
+// About the size of a response's head.
+const HEAD_BYTES = 1024;
 const NOTHING = new Uint8Array();
 
 const encoder = new TextEncoder();
@@ -151,6 +153,7 @@ export class Exchange {
     const fields = val.headers();
     const headers = fields.entries().map(([name, value]) => [name, toText(value)]);
     drop(fields);
+    countReceived(HEAD_BYTES);
 
     const length = headers.find(([name]) => name === "content-length")?.[1];
     this.#left = status === 204 ? 0 : Number(length ?? Infinity);
@@ -163,6 +166,7 @@ export class Exchange {
     const stream = (this.#download.stream ??= this.#download.body.stream());
     try {
       const bytes = stream.read(READ_BYTES_MAX);
+      countReceived(bytes.length);
       this.#left -= bytes.length;
       if (this.#left === 0) this.#dropDownload();
       return bytes;
