@@ -4,6 +4,7 @@ import { localContext } from "../async-context.js";
 import type { Try } from "../workflow/tries.js";
 
 export interface Owner {
+  readonly facts: { readonly id: string };
   /** Takes an uncaught exception or unhandled rejection. Returns false to leave it to Node.js. */
   onStray(error: unknown, step: Try | undefined): boolean;
 }
@@ -20,6 +21,11 @@ export function runAs<T>(owner: Owner, step: Try | undefined, body: () => T): T 
 export function currentStep(owner: Owner): Try | undefined {
   const scope = scopes.getStore();
   return scope?.owner === owner ? scope.step : undefined;
+}
+
+/** The id of the job that has started the calling code. A sandbox labels log lines with it. */
+export function currentJobId(): string | undefined {
+  return scopes.getStore()?.owner.facts.id;
 }
 
 let workers = 0;

@@ -1,88 +1,124 @@
-import { abortError } from "../guest/abort-error.js";
+// The package `events`, with what Node.js has added since.
 
-const LISTENERS = Symbol("listeners");
+import Emitter from "events/";
 
-// A function, because older packages inherit by calling it.
-export function EventEmitter() {}
+import { define } from "../guest/define.js";
+import { abortError, refusal, withCode } from "../guest/errors.js";
 
-const listenersOf = (emitter) => (emitter[LISTENERS] ??= new Map());
+export const errorMonitor = Symbol("events.errorMonitor");
+export const captureRejectionSymbol = Symbol.for("nodejs.rejection");
 
-function add(emitter, name, entry) {
-  listenersOf(emitter).set(name, [...(listenersOf(emitter).get(name) ?? []), entry]);
-  return emitter;
+const { prototype } = Emitter;
+const { emit } = prototype;
+
+export function EventEmitter(options) {
+  if (options?.captureRejections) throw refusal("the option captureRejections of EventEmitter");
+  Emitter.call(this);
 }
 
-function remove(emitter, name, entry) {
-  listenersOf(emitter).set(name, listenersOf(emitter).get(name)?.filter((other) => other !== entry) ?? []);
-  return emitter;
-}
+prototype.emit = function (type, ...args) {
+  if (type !== "error") return emit.call(this, type, ...args);
 
-const methods = {
-  on(name, listener) {
-    return add(this, name, { listener });
-  },
+  emit.call(this, errorMonitor, ...args);
+  const [error] = args;
+  if (error instanceof Error || this.listenerCount(type) > 0) return emit.call(this, type, ...args);
 
-  once(name, listener) {
-    return add(this, name, { listener, isOnce: true });
-  },
-
-  off(name, listener) {
-    return remove(this, name, listenersOf(this).get(name)?.findLast((entry) => entry.listener === listener));
-  },
-
-  emit(name, ...args) {
-    const entries = listenersOf(this).get(name) ?? [];
-    if (name === "error" && entries.length === 0) throw args[0];
-
-    for (const entry of entries) {
-      if (entry.isOnce) remove(this, name, entry);
-      entry.listener.apply(this, args);
-    }
-    return entries.length > 0;
-  },
-
-  removeAllListeners(name) {
-    if (name === undefined) listenersOf(this).clear();
-    else listenersOf(this).delete(name);
-    return this;
-  },
-
-  listeners(name) {
-    return (listenersOf(this).get(name) ?? []).map(({ listener }) => listener);
-  },
-
-  listenerCount(name) {
-    return this.listeners(name).length;
-  },
-
-  // Nothing here warns of many listeners.
-  setMaxListeners() {
-    return this;
-  },
+  const shown = typeof error === "string" ? `'${error}'` : String(error);
+  throw Object.assign(withCode("ERR_UNHANDLED_ERROR", new Error(`Unhandled error. (${shown})`)), { context: error });
 };
-Object.assign(EventEmitter.prototype, methods, { addListener: methods.on, removeListener: methods.off });
 
-export function setMaxListeners() {}
+// Listens to an emitter or an `EventTarget`, until the returned function is called.
+function listen(source, type, listener) {
+  if (typeof source.on === "function") {
+    source.on(type, listener);
+    return () => source.removeListener(type, listener);
+  }
 
-export function once(source, name, { signal } = {}) {
+  source.addEventListener(type, listener);
+  return () => source.removeEventListener(type, listener);
+}
+
+// Listens for an event, and for what ends the wait for it: an error, or the signal.
+function watch(source, type, signal, onEvent, onError) {
+  if (signal?.aborted) throw abortError(signal);
+
+  const stops = [listen(source, type, (...args) => onEvent(args))];
+  if (type !== "error" && typeof source.on === "function") stops.push(listen(source, "error", onError));
+  if (signal) stops.push(listen(signal, "abort", () => onError(abortError(signal))));
+  return stops;
+}
+
+export function once(source, type, { signal } = {}) {
   return new Promise((resolve, reject) => {
-    if (signal?.aborted) throw abortError(signal);
-
-    const removals = [];
-    const listen = (target, type, settle) => {
-      const [add, remove] = target instanceof EventTarget ? ["addEventListener", "removeEventListener"] : ["on", "off"];
-      const listener = (...args) => {
-        for (const removal of removals) removal();
-        settle(args);
-      };
-      target[add](type, listener);
-      removals.push(() => target[remove](type, listener));
+    const ending = (settle) => (value) => {
+      for (const stop of stops) stop();
+      settle(value);
     };
-
-    listen(source, name, resolve);
-    if (name !== "error" && !(source instanceof EventTarget)) listen(source, "error", ([error]) => reject(error));
-    if (signal) listen(signal, "abort", () => reject(abortError(signal)));
+    const stops = watch(source, type, signal, ending(resolve), ending(reject));
   });
 }
 
-export default Object.assign(EventEmitter, { EventEmitter, once, setMaxListeners });
+export function on(source, type, { signal, close = [] } = {}) {
+  const events = [];
+  const readers = [];
+  let failure;
+  let isOver = false;
+
+  function serve() {
+    while (readers.length > 0 && (events.length > 0 || isOver)) {
+      const { resolve, reject } = readers.shift();
+      if (events.length > 0) resolve({ value: events.shift(), done: false });
+      else if (failure) reject(failure.error);
+      else resolve({ value: undefined, done: true });
+    }
+  }
+
+  function end(reason) {
+    for (const stop of stops) stop();
+    failure = reason;
+    isOver = true;
+    serve();
+  }
+
+  const onEvent = (args) => events.push(args) && serve();
+  const stops = watch(source, type, signal, onEvent, (error) => end({ error }));
+  stops.push(...close.map((name) => listen(source, name, () => end())));
+
+  return {
+    next: () => new Promise((resolve, reject) => readers.push({ resolve, reject }) && serve()),
+    async return() {
+      end();
+      return { value: undefined, done: true };
+    },
+    [Symbol.asyncIterator]() {
+      return this;
+    },
+  };
+}
+
+export function addAbortListener(signal, listener) {
+  if (signal.aborted) queueMicrotask(() => listener());
+  else signal.addEventListener("abort", listener, { once: true });
+  return { [Symbol.dispose]: () => signal.removeEventListener("abort", listener) };
+}
+
+export function getEventListeners(source, type) {
+  if (typeof source.listeners !== "function") throw refusal("getEventListeners for an EventTarget");
+  return source.listeners(type);
+}
+
+// The limit only decides about a warning, which an `EventTarget` here never prints.
+export const getMaxListeners = (source) => source.getMaxListeners?.() ?? Emitter.defaultMaxListeners;
+
+export function setMaxListeners(limit = Emitter.defaultMaxListeners, ...sources) {
+  if (sources.length === 0) Emitter.defaultMaxListeners = limit;
+  for (const source of sources) source.setMaxListeners?.(limit);
+}
+
+export const { listenerCount } = Emitter;
+
+EventEmitter.prototype = define(prototype, { constructor: EventEmitter });
+define(EventEmitter, { name: "EventEmitter" });
+Object.defineProperty(EventEmitter, "defaultMaxListeners", Object.getOwnPropertyDescriptor(Emitter, "defaultMaxListeners"));
+
+export default EventEmitter;

@@ -1,58 +1,96 @@
+import { invalidType } from "../guest/errors.js";
+import { runTicks } from "../guest/ticks.js";
 import { guard } from "../guest/uncaught.js";
 import { after, cancel, soon } from "../target/runtime/starlingmonkey/event-loop.js";
 
 const DELAY_MS_MAX = 2 ** 31 - 1;
+const PROMISIFIED = Symbol.for("nodejs.util.promisify.custom");
 
-// No timer keeps an instance busy, so `unref` has nothing to do.
-class Timer {
-  #start;
+// The running timers whose numbers the code has asked for.
+const numbered = new Map();
+let lastNumber = 0;
+
+// No timer keeps an instance busy, so `unref` changes nothing else.
+class Timeout {
+  #schedule;
+  #run;
+  #repeats;
   #task;
+  #number;
+  #hasRef = true;
 
-  constructor(start) {
-    this.#start = start;
-    this.#task = start();
+  constructor(schedule, callback, args, repeats = false) {
+    this.#schedule = schedule;
+    this.#run = guard(() => callback.apply(this, args));
+    this.#repeats = repeats;
+    this.#task = schedule(this.#fire);
   }
 
-  ref() { return this; }
-  unref() { return this; }
-  hasRef() { return true; }
+  #fire = () => {
+    if (this.#repeats) this.refresh();
+    else numbered.delete(this.#number);
+
+    this.#run();
+    runTicks();
+  };
+
+  ref() {
+    this.#hasRef = true;
+    return this;
+  }
+
+  unref() {
+    this.#hasRef = false;
+    return this;
+  }
+
+  hasRef() {
+    return this.#hasRef;
+  }
 
   refresh() {
+    if (!this.#task) return this;
+
     cancel(this.#task);
-    this.#task = this.#start();
+    this.#task = this.#schedule(this.#fire);
     return this;
   }
 
   close() {
-    cancel(this.#task);
+    if (this.#task) cancel(this.#task);
+    this.#task = undefined;
+    numbered.delete(this.#number);
     return this;
+  }
+
+  [Symbol.dispose]() {
+    this.close();
+  }
+
+  [Symbol.toPrimitive]() {
+    this.#number ??= ++lastNumber;
+    if (this.#task) numbered.set(this.#number, this);
+    return this.#number;
   }
 }
 
-const toDelay = (ms) => (ms >= 1 && ms <= DELAY_MS_MAX ? Number(ms) : 1);
-
-export function setTimeout(callback, ms, ...args) {
-  const run = guard(callback, args);
-  return new Timer(() => after(toDelay(ms), run));
+function start(schedule, callback, args, repeats) {
+  if (typeof callback !== "function") throw invalidType("callback", "of type function");
+  return new Timeout(schedule, callback, args, repeats);
 }
 
-export function setInterval(callback, ms, ...args) {
-  const run = guard(callback, args);
-  const repeat = () => {
-    timer.refresh();
-    run();
-  };
-  const timer = new Timer(() => after(toDelay(ms), repeat));
-  return timer;
-}
+const delayed = (ms) => (run) => after(ms >= 1 && ms <= DELAY_MS_MAX ? Math.trunc(ms) : 1, run);
 
-export function setImmediate(callback, ...args) {
-  const run = guard(callback, args);
-  return new Timer(() => soon(run));
-}
+export const setTimeout = (callback, ms, ...args) => start(delayed(ms), callback, args);
+export const setInterval = (callback, ms, ...args) => start(delayed(ms), callback, args, true);
+export const setImmediate = (callback, ...args) => start(soon, callback, args);
 
 export function clearTimeout(timer) {
-  if (timer instanceof Timer) timer.close();
+  if (timer instanceof Timeout) timer.close();
+  else if (typeof timer !== "object") numbered.get(Number(timer))?.close();
 }
 
 export { clearTimeout as clearImmediate, clearTimeout as clearInterval };
+
+setTimeout[PROMISIFIED] = (ms, value) => new Promise((resolve) => setTimeout(resolve, ms, value));
+setImmediate[PROMISIFIED] = (value) => new Promise((resolve) => setImmediate(resolve, value));

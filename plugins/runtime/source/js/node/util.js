@@ -1,73 +1,85 @@
-export const { TextDecoder, TextEncoder } = globalThis;
+// `inspect` and `format` are those of Node.js itself. Most of the rest is from packages too.
+
+import { parseArgs } from "@pkgjs/parseargs";
+import comparisons from "assert/build/internal/util/comparisons.js";
+import extracted from "node-inspect-extracted";
+import portable from "util/";
+
+import { invalidType, withCode } from "../guest/errors.js";
+import "../guest/web/corrections.js";
+
+export const { format, formatWithOptions, inspect, stripVTControlCharacters } = extracted;
+export const { callbackify, inherits, _extend, isArray } = portable;
+export const { isDeepStrictEqual } = comparisons;
+export { parseArgs };
+export const toUSVString = (text) => `${text}`.toWellFormed();
+export const { TextEncoder, TextDecoder } = globalThis;
 
 const tagOf = (value) => Object.prototype.toString.call(value).slice(8, -1);
-const isObject = (value) => typeof value === "object" && value !== null;
 
 // The library's JSON check asks several of these about every object, and a proxy may throw.
 const instanceOf = (...classes) => (value) => {
   try {
-    return classes.some((Class) => value instanceof Class);
+    return typeof value === "object" && classes.some((Class) => value instanceof Class);
   } catch {
     return false;
   }
 };
 
 export const types = {
+  ...portable.types,
   isAnyArrayBuffer: instanceOf(ArrayBuffer),
+  isAsyncFunction: (value) => /^Async(Generator)?Function$/.test(tagOf(value)),
   isBoxedPrimitive: instanceOf(Number, String, Boolean, BigInt, Symbol),
+  isCryptoKey: (value) => tagOf(value) === "CryptoKey",
   isDate: instanceOf(Date),
+  isGeneratorFunction: (value) => tagOf(value).endsWith("GeneratorFunction"),
   isGeneratorObject: (value) => tagOf(value).endsWith("Generator"),
+  isKeyObject: (value) => tagOf(value) === "KeyObject",
   isMap: instanceOf(Map),
   isNativeError: instanceOf(Error),
   isPromise: instanceOf(Promise),
+  isRegExp: instanceOf(RegExp),
   isSet: instanceOf(Set),
   isTypedArray: instanceOf(Object.getPrototypeOf(Uint8Array)),
+  isUint8Array: instanceOf(Uint8Array),
 };
 
-const isCollection = (value) => value instanceof Map || value instanceof Set;
+// The package's `promisify` has a private symbol, so it would miss the custom forms of other packages.
+export function promisify(original) {
+  if (typeof original !== "function") throw invalidType("original", "of type function");
+  return original[promisify.custom] ?? portable.promisify(original);
+}
+promisify.custom = Symbol.for("nodejs.util.promisify.custom");
 
-/** Unlike that of Node.js, this depends on the order in a `Map` or `Set`. */
-export function isDeepStrictEqual(one, other) {
-  if (Object.is(one, other)) return true;
-  if (!isObject(one) || !isObject(other) || Object.getPrototypeOf(one) !== Object.getPrototypeOf(other)) return false;
-  if (isCollection(one)) return isDeepStrictEqual([...one], [...other]);
-  if (one instanceof Date || one instanceof RegExp || one instanceof Error) {
-    if (String(one.valueOf()) !== String(other.valueOf())) return false;
+export function styleText(styles, text, { validateStream = true } = {}) {
+  const codes = [styles].flat().map((style) => inspect.colors[style]);
+  if (codes.includes(undefined)) throw withCode("ERR_INVALID_ARG_VALUE", new TypeError(`The argument 'format' is invalid. Received ${inspect(styles)}`));
+
+  // A log is no terminal.
+  if (validateStream && !process.env.FORCE_COLOR) return text;
+  return codes.reduceRight((inner, [open, close]) => `\x1b[${open}m${inner}\x1b[${close}m`, text);
+}
+
+export function deprecate(original, message, code) {
+  let hasWarned = false;
+  function deprecated(...args) {
+    if (!hasWarned) process.emitWarning(message, "DeprecationWarning", code);
+    hasWarned = true;
+    return new.target ? Reflect.construct(original, args, new.target) : original.apply(this, args);
   }
 
-  const keys = Object.keys(one);
-  const hasSame = (key) => Object.hasOwn(other, key) && isDeepStrictEqual(one[key], other[key]);
-  return keys.length === Object.keys(other).length && keys.every(hasSame);
+  if (original.prototype) deprecated.prototype = original.prototype;
+  return Object.setPrototypeOf(deprecated, original);
 }
 
-/** Describes a value on one line. */
-export function inspect(value, { depth = 2, maxStringLength = 10_000 } = {}) {
-  if (typeof value === "string") {
-    const more = value.length - maxStringLength;
-    return `'${JSON.stringify(value.slice(0, maxStringLength)).slice(1, -1)}'${more > 0 ? `... ${more} more characters` : ""}`;
-  }
-  if (typeof value === "bigint") return `${value}n`;
-  if (typeof value === "function") return value.name ? `[Function: ${value.name}]` : "[Function (anonymous)]";
-  if (!isObject(value) || value instanceof RegExp || value instanceof Error) return String(value);
-  if (value instanceof Date) return value.toJSON() ?? "Invalid Date";
+// The package reads `NODE_DEBUG` while the snapshot is built.
+export function debuglog(section) {
+  const sections = (process.env.NODE_DEBUG ?? "").toLowerCase().split(",");
+  const matches = (one) => (one.endsWith("*") ? section.toLowerCase().startsWith(one.slice(0, -1)) : one === section.toLowerCase());
+  const enabled = sections.some(matches);
 
-  const name = value.constructor?.name ?? "[Object: null prototype]";
-  if (depth < 0) return `[${name}]`;
-
-  const inner = (item) => inspect(item, { depth: depth - 1, maxStringLength });
-  const list = (open, items, close) => (items.length > 0 ? `${open} ${items.join(", ")} ${close}` : open + close);
-  if (Array.isArray(value)) return list("[", value.map(inner), "]");
-  if (isCollection(value)) return list(`${name}(${value.size}) {`, [...value].map(inner), "}");
-
-  const fields = Object.entries(value).map(([key, item]) => `${key}: ${inner(item)}`);
-  return list(name === "Object" ? "{" : `${name} {`, fields, "}");
+  const log = (...values) => void (enabled && process.stderr.write(`${section.toUpperCase()} ${process.pid}: ${format(...values)}\n`));
+  return Object.assign(log, { enabled });
 }
-inspect.custom = Symbol.for("nodejs.util.inspect.custom");
-
-export function promisify(withCallback) {
-  return function (...args) {
-    return new Promise((resolve, reject) => {
-      withCallback.call(this, ...args, (error, value) => (error ? reject(error) : resolve(value)));
-    });
-  };
-}
+export { debuglog as debug };

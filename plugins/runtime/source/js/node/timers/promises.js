@@ -1,4 +1,4 @@
-import { abortError } from "../../guest/abort-error.js";
+import { abortError } from "../../guest/errors.js";
 import * as timers from "../timers.js";
 
 function wait(start, value, { signal } = {}) {
@@ -19,3 +19,9 @@ function wait(start, value, { signal } = {}) {
 
 export const setTimeout = (ms, value, options) => wait((done) => timers.setTimeout(done, ms), value, options);
 export const setImmediate = (value, options) => wait(timers.setImmediate, value, options);
+
+export async function* setInterval(ms, value, options) {
+  for (;;) yield await setTimeout(ms, value, options);
+}
+
+export const scheduler = { wait: (ms, options) => setTimeout(ms, undefined, options), yield: () => setImmediate() };

@@ -1,7 +1,7 @@
-// As much of `node:http` and `node:https` as the library's round-trip.ts uses. A worker cannot import it.
+// As much of `node:http` and `node:https` as the library's round-trip.ts uses, without the cost of streams.
 
-import { Exchange } from "../target/runtime/starlingmonkey/exchange.js";
-import { Buffer } from "./buffer.js";
+import { Exchange } from "../../target/runtime/starlingmonkey/exchange.js";
+import { Buffer } from "../../node/buffer.js";
 
 // The host holds the connections, so a request may be sent at once, and is never seen to be idle.
 const SOCKET = { connecting: false, on() {}, off() {} };

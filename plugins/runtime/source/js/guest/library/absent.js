@@ -1,4 +1,4 @@
-// What the library imports from the modules that the sandbox lacks. A worker cannot import them.
+// What the library imports from the modules that the snapshot lacks. A worker gets those of modules/.
 
 function noFiles() {
   throw new Error("a hosted worker has no files");
@@ -20,4 +20,7 @@ export const hostname = () => "sandbox";
 export { noFiles as createRequire, noFiles as findSourceMap };
 
 // node:stream, to recognise a handler that returns a stream.
-export class Readable {}
+export const Readable = { [Symbol.hasInstance]: (value) => value._readableState !== undefined };
+
+// node:url
+export const fileURLToPath = (url) => decodeURIComponent(new URL(url).pathname);
