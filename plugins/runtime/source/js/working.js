@@ -2,6 +2,10 @@
 
 import "./guest/globals.js";
 import { loadWorker } from "./guest/load.js";
+import { flushLines } from "./guest/log.js";
+
+// This result of `handle` asks the node to call it again at once.
+const CALL_AGAIN = Uint8Array.of(1);
 
 let worker;
 
@@ -13,7 +17,8 @@ export const working = {
 
   // The core has the work, and reports its outcome.
   async handle() {
-    await worker.core.serve();
-    return { tag: "inline", val: new Uint8Array() };
+    const { isIdle } = await worker.core.serve();
+    if (isIdle) flushLines();
+    return { tag: "inline", val: isIdle ? new Uint8Array() : CALL_AGAIN };
   },
 };

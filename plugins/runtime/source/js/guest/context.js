@@ -16,6 +16,6 @@ export function runIn(values, body, ...args) {
 /** Returns a function that runs `callback` with the values of this moment. */
 export function bind(callback) {
   const values = context.current;
-  if (typeof callback !== "function" || values === undefined) return callback;
+  if (typeof callback !== "function") return callback;
   return (...args) => runIn(values, callback, ...args);
 }

@@ -5,18 +5,20 @@ import { configure, isIdle, receive, redact, send, subscribe } from "quorate:wor
 import { Dispatcher } from "../library/worker/dispatcher.ts";
 import { handlerSettings } from "../library/worker/handlers.ts";
 import { redaction } from "../library/workflow/cause.ts";
-import { soon, whenReady } from "../target/runtime/starlingmonkey/event-loop.js";
+import { countReceived, received, soon, whenReady } from "../target/runtime/starlingmonkey/event-loop.js";
 
 export class HostedCore {
   #dispatcher;
-  #onIdle;
+  // Ends the current call of `serve`.
+  #leave;
   // Ends the wait for news early.
   #stopWaiting;
 
   constructor(handlers, logger) {
-    configure(JSON.stringify({ handlers: handlerSettings(handlers) }));
+    configure(JSON.stringify({ handlers: handlerSettings(handlers) }), []);
     redaction.apply = redact;
     this.#dispatcher = new Dispatcher(this, { handlers, logger, urls: [process.env.QUORATE_URL] });
+    received.onFull = () => this.#leave?.({ isIdle: false });
   }
 
   send({ messages, data }) {
@@ -29,23 +31,29 @@ export class HostedCore {
     soon(this.#pump);
   }
 
-  /** Runs the core's jobs, and resolves once it has none. */
+  /** Runs the core's jobs. Resolves once it has none, or earlier, so that the engine can free memory. */
   serve() {
     return new Promise((resolve) => {
-      this.#onIdle = resolve;
+      this.#leave = (outcome) => {
+        this.#leave = undefined;
+        resolve(outcome);
+      };
       this.#pump();
     });
   }
 
+  // No handler holds the stack here, so the instance can always take more jobs.
   #pump = () => {
     // A poll may have found the core ready just before `send` ended the wait.
     this.#stopWaiting?.();
     this.#stopWaiting = undefined;
+    if (!this.#leave) return;
 
-    const news = receive();
+    const news = receive(true);
     if (news) this.#dispatcher.onNews([news]);
 
-    if (isIdle()) this.#onIdle();
-    else this.#stopWaiting = whenReady(subscribe(), this.#pump);
+    if (isIdle()) return this.#leave({ isIdle: true });
+    this.#stopWaiting = whenReady(subscribe(true), this.#pump);
+    if (news) countReceived(news.messages.length + news.data.length);
   };
 }

@@ -1,31 +1,36 @@
-// Evaluates the user's bundle, and takes the worker that it runs.
+// Evaluates the user's source, and takes the worker that it runs.
 
 import * as quorate from "../library/index.ts";
 import { hosting } from "../library/worker/hosting.ts";
-import { containStrays } from "../library/worker/strays.ts";
-import { crash } from "../target/runtime/starlingmonkey/globals.js";
+import { containStrays, currentJobId } from "../library/worker/strays.ts";
 import { HostedCore } from "./core.js";
-import { NODE_MODULES } from "./modules.js";
-import { readFile } from "./sandbox.js";
-import { addPropertyTables } from "./unicode.js";
+import { isRefusal } from "./errors.js";
+import { labelLines } from "./log.js";
+import { loader, provided } from "./modules.js";
 
-// packaging/bundle.mjs describes the script.
-function evaluate() {
-  (0, eval)(readFile("worker.js"));
-  const { properties, $start } = globalThis[Symbol.for("quorate.bundle")];
-  addPropertyTables(properties);
-  return $start({ ...NODE_MODULES, quorate });
+provided.quorate = quorate;
+labelLines(currentJobId);
+
+function crash(error) {
+  console.error("Uncaught", error);
+  process.exit(1);
+}
+
+// A package may begin to prepare a part, such as a WebAssembly module, that the program never uses.
+function onUncaught(error, origin) {
+  if (origin === "unhandledRejection" && isRefusal(error)) console.warn(error);
+  else crash(error);
 }
 
 export async function loadWorker() {
-  process.argv = ["node", `/app/${process.env.QUORATE_ENTRY}`];
-  process.on("uncaughtException", crash);
+  process.argv.push(`/app/${process.env.QUORATE_ENTRY}`);
+  process.on("uncaughtException", onUncaught);
   const { handlers, options } = await new Promise((resolve) => {
     // A hosted worker never stops, so the code after `await worker.run()` does not run.
     hosting.serve = (definition) => new Promise(() => resolve(definition));
-    evaluate().catch(crash);
+    loader.run("/app/worker.js").catch(crash);
   });
-  process.off("uncaughtException", crash);
+  process.off("uncaughtException", onUncaught);
   containStrays();
 
   return { core: new HostedCore(handlers, options.logger ?? console), capabilities: [...handlers.keys()] };

@@ -1,23 +1,35 @@
-// The modules of Node.js that a worker may import. packaging/imports.mjs reads this list.
+// The loader, with the modules that are in the snapshot. packaging/modules.mjs finds them in node/.
 
 import * as asyncHooks from "../node/async_hooks.js";
 import * as buffer from "../node/buffer.js";
-import * as crypto from "../node/crypto.js";
+import * as console from "../node/console.js";
 import * as events from "../node/events.js";
 import * as process from "../node/process.js";
 import * as timers from "../node/timers.js";
 import * as timersPromises from "../node/timers/promises.js";
-import * as url from "../node/url.js";
 import * as util from "../node/util.js";
+import { Exchange } from "../target/runtime/starlingmonkey/exchange.js";
+import { Loader } from "./loader.js";
+import { shapes } from "./namespaces.js";
+import { readFile } from "./sandbox.js";
+import { addPropertyTables } from "./unicode.js";
 
-export const NODE_MODULES = {
+export const provided = {
   "node:async_hooks": asyncHooks,
   "node:buffer": buffer,
-  "node:crypto": crypto,
+  "node:console": console,
   "node:events": events,
   "node:process": process,
   "node:timers": timers,
   "node:timers/promises": timersPromises,
-  "node:url": url,
   "node:util": util,
+  engine: { Exchange, subtle: crypto.subtle },
 };
+
+function evaluate(text, name) {
+  const script = (0, eval)(`${text}\n//# sourceURL=${name}\n`);
+  addPropertyTables(script.properties);
+  return script;
+}
+
+export const loader = new Loader({ provided, shapes: shapes.modules, readFile, evaluate });

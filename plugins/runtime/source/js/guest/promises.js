@@ -3,6 +3,7 @@
 
 import { first } from "../target/runtime/starlingmonkey/event-loop.js";
 import { bind, context, runIn } from "./context.js";
+import { hasTicks } from "./ticks.js";
 import { guard, reportUncaught } from "./uncaught.js";
 
 const HANDLED = Symbol("handled");
@@ -13,8 +14,10 @@ const engineMicrotask = globalThis.queueMicrotask;
 
 function reportIfUnhandled(promise, error) {
   if (promise[HANDLED]) return;
+  if (hasTicks()) return first(bind(() => reportIfUnhandled(promise, error)));
+
   try {
-    if (!process.emit("unhandledRejection", error, promise)) reportUncaught(error);
+    if (!process.emit("unhandledRejection", error, promise)) reportUncaught(error, "unhandledRejection");
   } catch (inListener) {
     reportUncaught(inListener);
   }

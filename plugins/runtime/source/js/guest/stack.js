@@ -2,26 +2,19 @@
 
 import { describeFrame } from "../target/runtime/stack.js";
 import { engineStack } from "../target/runtime/starlingmonkey/globals.js";
+import { originIn, TABLES } from "./lines.js";
 import { readFile } from "./sandbox.js";
 
 const FRAME = /^(?:[^*\n]*\*)?(.*)@(.*):(\d+):(\d+)$/gm;
-const FRAMES_MAX = 10;
 
-// packaging/lines.mjs describes the table. Most instances never need it.
-let table;
-
-function originOf(line, column) {
-  table ??= JSON.parse(readFile("worker.lines"));
-  const parts = (table.lines[line - 1] ?? "").split(" ").map((part) => part.split(","));
-  const [, file, origin] = parts.findLast(([start]) => start < column) ?? [];
-  return file && `${table.files[file]}:${origin}`;
-}
+// Most instances never need a table.
+const tables = {};
 
 function placeOf(script, line, column) {
-  if (script === "worker.js") return originOf(line, column);
+  if (Object.hasOwn(TABLES, script)) return originIn((tables[script] ??= JSON.parse(readFile(TABLES[script]))), line, column);
 
-  const inLibrary = script.endsWith("bundle.js") && /\(library\/(.*)\)/.exec(describeFrame("", line, column));
-  return inLibrary && `/$quorate/${inLibrary[1]}`;
+  const inLibrary = script.endsWith("bundle.js") && /\(library\/(.*):(\d+)\)/.exec(describeFrame("", line, column));
+  return inLibrary && { file: `/$quorate/${inLibrary[1]}`, line: Number(inLibrary[2]) };
 }
 
 // Unlike V8, the engine shows the constructor of each subclass of `Error`.
@@ -38,22 +31,52 @@ function constructorCount(error) {
 // is the bundle's own.
 function nameOf(path) {
   const name = path.split("/").findLast((part) => /[^<]/.test(part))?.replace(/<$/, "");
-  return !name || name === "$start" ? "<anonymous>" : name;
+  return !name || name === "$script" ? "<anonymous>" : name;
+}
+
+// What `Error.prepareStackTrace` gets for each frame.
+function callSite(name, { file, line }) {
+  const nothing = () => undefined;
+  const no = () => false;
+  return {
+    getFileName: () => file,
+    getScriptNameOrSourceURL: () => file,
+    getLineNumber: () => line,
+    getColumnNumber: () => null,
+    getFunctionName: () => (name === "<anonymous>" ? null : name),
+    getMethodName: () => null,
+    getTypeName: () => null,
+    getThis: nothing,
+    getFunction: nothing,
+    getEvalOrigin: nothing,
+    isEval: no,
+    isNative: no,
+    isToplevel: no,
+    isConstructor: no,
+    isAsync: no,
+    toString: () => `${name} (${file}:${line})`,
+  };
 }
 
 function describe(error, raw, skipped) {
   const frames = [...raw.matchAll(FRAME)];
-  const lines = [Error.prototype.toString.call(error)];
-  for (let at = skipped; at < frames.length && lines.length <= FRAMES_MAX; at++) {
+  const sites = [];
+  for (let at = skipped; at < frames.length && sites.length < Error.stackTraceLimit; at++) {
     const [, path, script, line, column] = frames[at];
     // Until its first `await`, a compiled `async` function has a second frame, which calls the helper.
     if (/^__async\d*$/.test(path)) at++;
 
     const place = placeOf(script, Number(line), Number(column));
-    if (place) lines.push(`    at ${nameOf(path)} (${place})`);
+    if (place) sites.push(callSite(nameOf(path), place));
   }
-  return lines.join("\n");
+
+  if (Error.prepareStackTrace) return Error.prepareStackTrace(error, sites);
+  return [Error.prototype.toString.call(error), ...sites].join("\n    at ");
 }
+
+// The runtime has set these for QuickJS.
+Error.stackTraceLimit = 10;
+Error.prepareStackTrace = undefined;
 
 const setStack = (error, value) => Object.defineProperty(error, "stack", { value, writable: true, configurable: true });
 

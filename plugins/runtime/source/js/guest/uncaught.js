@@ -2,11 +2,12 @@
 // then fails the attempt that caused it. Unlike in Node.js, an error without an owner is only logged.
 
 import { bind } from "./context.js";
+import { invalidType } from "./errors.js";
 
-export function reportUncaught(error) {
+export function reportUncaught(error, origin = "uncaughtException") {
   try {
-    process.emit("uncaughtExceptionMonitor", error);
-    if (!process.emit("uncaughtException", error)) console.error("Uncaught outside a running handler:", error);
+    process.emit("uncaughtExceptionMonitor", error, origin);
+    if (!process.emit("uncaughtException", error, origin)) console.error("Uncaught outside a running handler:", error);
   } catch (inListener) {
     console.error("Uncaught in a listener for uncaught errors:", inListener);
   }
@@ -14,7 +15,7 @@ export function reportUncaught(error) {
 
 /** Prepares a callback for the event loop, where an exception would end the instance. */
 export function guard(callback, args = []) {
-  if (typeof callback !== "function") throw new TypeError("the callback must be a function");
+  if (typeof callback !== "function") throw invalidType("callback", "of type function");
 
   return bind(() => {
     try {
