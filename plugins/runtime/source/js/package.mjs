@@ -1,38 +1,53 @@
-// Packages a worker for the interpreter. Runs in the entry's folder, with esbuild on NODE_PATH.
+// Packages a worker for the interpreter. Runs in the entry's folder, with the build tools on NODE_PATH.
 //
 // usage: node package.mjs ENTRY OUT
 //
-// Writes the files to ship to OUT/app, and OUT/description.json. After a failure, that has only `watch`.
+// Reads OUT/request.json. Writes the source to OUT/app, and OUT/description.json, which names the
+// interpreter and the packages' folder. After a failure, the description has only `watch`.
 
 import fs from "node:fs";
 import path from "node:path";
 
-import { bundle } from "./packaging/bundle.mjs";
+import { cachedValue, digestOfOwn, useCache, write } from "./packaging/cache.mjs";
 import { describeWorker } from "./packaging/describe.mjs";
-import { nodeExports } from "./packaging/imports.mjs";
+import { buildInterpreter } from "./packaging/interpreter.mjs";
+import { buildLayer } from "./packaging/layer.mjs";
 import { loadLibrary } from "./packaging/library.mjs";
-import { loadEsbuild } from "./packaging/places.mjs";
+import { bundlePackages } from "./packaging/packages.mjs";
 import { Refusal } from "./packaging/refusal.mjs";
+import { Resolver } from "./packaging/resolver.mjs";
+import { nodeShapes } from "./packaging/shapes.mjs";
+import { Source } from "./packaging/source.mjs";
 
 const [entry, out] = process.argv.slice(2).map((given) => path.resolve(given));
+const { cache, cwd, variables } = JSON.parse(fs.readFileSync(path.join(out, "request.json"), "utf8"));
 // The user's code runs in this process, and gets another `process.exit`.
 const exit = process.exit.bind(process);
-const files = new Set([entry, ...["package.json", "tsconfig.json"].map((file) => path.resolve(file)).filter(fs.existsSync)]);
-
-function write(file, text) {
-  fs.mkdirSync(path.dirname(path.join(out, file)), { recursive: true });
-  fs.writeFileSync(path.join(out, file), text);
-}
+const watched = new Set([entry, ...["package.json", "tsconfig.json"].map((file) => path.resolve(file)).filter(fs.existsSync)]);
 
 async function packageWorker() {
-  const esbuild = loadEsbuild();
-  const [library, exportsOf] = await Promise.all([loadLibrary(esbuild), nodeExports(esbuild)]);
-  const bundled = await bundle(esbuild, entry, { ...exportsOf, quorate: Object.keys(library.quorate) }, files);
-  const description = await describeWorker(path.basename(entry), bundled, library);
+  useCache(cache);
+  const library = await loadLibrary();
+  const shapes = await cachedValue("shapes", digestOfOwn("packaging/shapes.mjs"), () => nodeShapes().modules);
+  const known = { quorate: Object.keys(library.quorate), shapes };
 
-  write("app/worker.js", bundled.script);
-  write("app/worker.lines", JSON.stringify(bundled.lines));
-  return { ...description, uses_client: bundled.usesClient };
+  const source = new Source(entry, new Resolver(entry, cwd, watched), known, watched);
+  const { wanted, modules, usesClient } = await source.examine();
+  const packages = wanted.files.length > 0 ? await bundlePackages(wanted, known) : undefined;
+
+  const { text, lines } = await source.bundle(wanted.files, packages?.entries);
+  write(out, "app/worker.js", text);
+  write(out, "app/worker.lines", JSON.stringify(lines));
+
+  const [interpreter, layer] = await Promise.all([buildInterpreter(), buildLayer({ source: text, imported: modules, packages, variables })]);
+  const folders = { app: path.join(out, "app"), quorate: layer };
+  return {
+    ...(await describeWorker(path.basename(entry), { folders, library, shapes, variables })),
+    uses_client: usesClient || packages?.usesClient === true,
+    interpreter,
+    packages: layer,
+    sizes: packages?.sizes ?? {},
+  };
 }
 
 let description;
@@ -41,6 +56,6 @@ try {
 } catch (error) {
   console.error(error instanceof Refusal ? error.message : error);
 }
-write("description.json", JSON.stringify({ ...description, watch: [...files].sort() }));
+write(out, "description.json", JSON.stringify({ ...description, watch: [...watched].sort() }));
 // The user's code may have left timers.
 exit(description ? 0 : 1);

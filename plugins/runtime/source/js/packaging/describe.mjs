@@ -1,11 +1,14 @@
-// Runs the user's bundle in this process until it calls `run`, and describes its worker.
+// Runs the user's code in this process until it calls `run`, and describes its worker.
 
-import { SourceMap } from "node:module";
+import fs from "node:fs";
+import path from "node:path";
 import { setImmediate } from "node:timers/promises";
 import { runInThisContext } from "node:vm";
 
-import { NODE_MODULES } from "./imports.mjs";
+import { originIn, TABLES } from "../guest/lines.js";
+import { Loader } from "../guest/loader.js";
 import { offline } from "./library.mjs";
+import { SNAPSHOT_MODULES } from "./modules.mjs";
 import { Refusal } from "./refusal.mjs";
 
 // A timer keeps a program alive that will never call `run`.
@@ -26,28 +29,48 @@ const WITHOUT_EFFECT = {
   drainTimeoutMs: "the node decides how long a drain takes",
 };
 
-function withOwnLines(error, map) {
+// The modules of the snapshot are those of this Node.js. The others are the sandbox's, so whatever they
+// refuse while the code loads is refused here.
+async function loaderFor({ folders, library, shapes }) {
+  const engine = { Exchange: function () { offline(); }, subtle: crypto.subtle };
+  const provided = { quorate: library.quorate, engine };
+  for (const name of SNAPSHOT_MODULES) provided[name] = await import(name);
+
+  function readFile(place) {
+    const [, folder, ...names] = place.split("/");
+    const file = folders[folder] && path.join(folders[folder], ...names);
+    return file && fs.existsSync(file) ? fs.readFileSync(file) : undefined;
+  }
+
+  const evaluate = (text, filename) => runInThisContext(text, { filename });
+  return new Loader({ provided, shapes, readFile, evaluate });
+}
+
+function withOwnLines(error, loader) {
   if (!(error instanceof Error)) return `the code threw ${String(error)}`;
 
-  const sourceMap = new SourceMap(map);
-  const frames = [...String(error.stack).matchAll(/^ {4}at (?:(.*) \()?worker\.js:(\d+):(\d+)/gm)].flatMap(([, name, line, column]) => {
-    const { originalSource: file, originalLine } = sourceMap.findEntry(line - 1, column - 1);
-    return file && !/^(sandbox|absent):|^</.test(file) ? [`    at ${!name || name.includes("$start") ? "<anonymous>" : name} (${file}:${originalLine + 1})`] : [];
+  const frames = [...String(error.stack).matchAll(/^ {4}at (?:(.*) \()?(\w+\.js):(\d+):(\d+)/gm)].flatMap(([, name, script, line, column]) => {
+    const origin = Object.hasOwn(TABLES, script) && originIn(loader.readJson(TABLES[script]), Number(line), Number(column));
+    const isNamed = /^(new )?[\w.]+$/.test(name ?? "");
+    return origin ? [`    at ${isNamed ? name : "<anonymous>"} (${origin.file}:${origin.line})`] : [];
   });
   return [error, ...frames].join("\n");
 }
 
-async function collectWorkers(name, { script, map }, { quorate, hosting }) {
-  const modules = { quorate };
-  for (const module of NODE_MODULES) modules[module] = await import(module);
+async function collectWorkers(name, surroundings) {
+  const { hosting } = surroundings.library;
+  const loader = await loaderFor(surroundings);
 
+  // The bundler's frames lie between those of the user's files.
+  Error.stackTraceLimit = 30;
+  Object.assign(process.env, surroundings.variables);
   process.argv = ["node", `/app/${name}`];
   process.env.QUORATE_URL = "http://quorate.internal";
   globalThis.fetch = async () => offline();
 
   const workers = [];
   await new Promise((resolve, reject) => {
-    const fail = (error) => reject(new Refusal(`cannot load ${name}: ${withOwnLines(error, map)}`));
+    const fail = (error) => reject(new Refusal(`cannot load ${name}: ${withOwnLines(error, loader)}`));
     const giveUp = () => reject(new Refusal(`${name} does not run a worker; end it with \`await worker.run()\``));
     process.on("uncaughtException", fail).once("beforeExit", giveUp);
     setTimeout(giveUp, LOAD_MS_MAX).unref();
@@ -59,15 +82,17 @@ async function collectWorkers(name, { script, map }, { quorate, hosting }) {
 
     // The pause lets a second worker show itself.
     hosting.serve = (worker) => new Promise(() => workers.push(worker) && setImmediate().then(resolve));
-    runInThisContext(script, { filename: "worker.js" });
-    globalThis[Symbol.for("quorate.bundle")].$start(modules).catch(fail);
+    loader.run("/app/worker.js").catch(fail);
   });
   return workers;
 }
 
-/** Returns the description of the worker that the file `name` runs. */
-export async function describeWorker(name, bundled, library) {
-  const workers = await collectWorkers(name, bundled, library);
+/**
+ * Returns the description of the worker that the file `name` runs. `surroundings` has the `folders` behind
+ * /app and /quorate, the `library`, the `shapes` of Node.js, and the deployment's `variables`.
+ */
+export async function describeWorker(name, surroundings) {
+  const workers = await collectWorkers(name, surroundings);
   if (workers.length > 1) throw new Refusal(`${name} runs ${workers.length} workers; give each a file and a deployment of its own`);
 
   const [{ handlers, options, profile }] = workers;

@@ -7,11 +7,11 @@ import fs from "node:fs";
 import os from "node:os";
 import path from "node:path";
 
+import { isWithin } from "./places.mjs";
 import { Refusal } from "./refusal.mjs";
 
 export const INCLUDE_FILE = ".quorateinclude";
 
-const isWithin = (file, folder) => path.relative(folder, file).split(path.sep)[0] !== "..";
 const realPath = (file) => (fs.existsSync(file) ? fs.realpathSync(file) : file);
 // git's other exit codes mean an error.
 const isAnswer = (ended) => ended?.status === 0 || ended?.status === 1;

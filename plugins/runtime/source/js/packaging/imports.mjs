@@ -1,111 +1,84 @@
-// Decides what each import of the user's code becomes: a file in the bundle, a module that the
-// interpreter has, or an error.
+// The imports that the sandbox answers itself: `quorate`, the modules of Node.js, and `undici`.
 
-import fs from "node:fs";
 import { isBuiltin } from "node:module";
 import path from "node:path";
 
-import { INTERPRETER, shimOf } from "./places.mjs";
+import { LAYER_MODULES, moduleOf, SNAPSHOT_MODULES } from "./modules.mjs";
+import { INTERPRETER } from "./places.mjs";
 
-const RUN_OUTSIDE = "or run this file as an external worker";
+export const RUN_OUTSIDE = "or run this file as an external worker";
+/** The entry of `quorate/ai`. It imports the user's `ai`, so it is bundled like a package. */
+export const AI_ENTRY = path.join(INTERPRETER, "library/ai/index.ts");
 
-const listed = fs.readFileSync(path.join(INTERPRETER, "guest/modules.js"), "utf8");
-/** The modules of Node.js that the sandbox has. */
-export const NODE_MODULES = listed.match(/(?<=")node:[\w/]+(?=":)/g);
+// With these, a package can read the files that came with it. The user's files stay on their machine.
+const ONLY_FOR_PACKAGES = ["node:fs", "node:fs/promises"];
+const OFFERED = [...SNAPSHOT_MODULES, ...LAYER_MODULES].filter((name) => !ONLY_FOR_PACKAGES.includes(name));
 
-/** Returns the names that the sandbox's version of each module of Node.js exports. */
-export async function nodeExports(esbuild) {
-  const options = { absWorkingDir: INTERPRETER, outdir: "target", format: "esm", metafile: true, write: false };
-  const { metafile } = await esbuild.build({ ...options, entryPoints: NODE_MODULES.map(shimOf) });
-
-  const outputs = Object.values(metafile.outputs);
-  const outputOf = (name) => outputs.find(({ entryPoint }) => path.join(INTERPRETER, entryPoint) === shimOf(name));
-  return Object.fromEntries(NODE_MODULES.map((name) => [name, outputOf(name).exports]));
-}
-
-/** The folder and the name of the npm package that a file belongs to, if any. */
-export function packageOf(file) {
-  const [folder, name] = /^(?:.*\/)?node_modules\/((?:@[^/]+\/)?[^/]+)/.exec(file.replaceAll(path.sep, "/")) ?? [];
-  return name && { folder, name };
-}
-
-const isAddon = ({ folder }) => ["binding.gyp", "prebuilds"].some((file) => fs.existsSync(path.join(folder, file)));
-
-function nativeCode(what) {
-  return `${what} is native code, which cannot run in the sandbox; use a package in plain JavaScript, ${RUN_OUTSIDE}`;
-}
-
-function lacking(name, importer) {
-  const user = packageOf(importer);
-  if (user && isAddon(user)) return nativeCode(`the package ${user.name}`);
-  if (user) return `the package ${user.name} needs ${name}, which the sandbox lacks; use a package that also runs in browsers, ${RUN_OUTSIDE}`;
-  return `the sandbox lacks ${name}; it has fetch, the web's other APIs and parts of ${NODE_MODULES.join(", ")}. Use those, ${RUN_OUTSIDE}`;
-}
-
-// `$modules` is the parameter of the function that bundle.mjs wraps the bundle in.
-function provided(name, exported, isRequired) {
-  const module = `$modules[${JSON.stringify(name)}]`;
-  const whole = exported.includes("default") ? `${module}.default` : module;
-  if (isRequired) return `module.exports = ${whole};`;
-
-  const names = exported.filter((one) => one !== "default");
-  const named = names.map((one) => `export const ${one} = ${ifUsed(`${module}.${one}`)};`);
-  return `export default ${ifUsed(whole)};${named.join("")}`;
+// The loader's name for an import, if it has one. `undici` is the `fetch` of Node.js, on top of sockets.
+function nameOf(specifier) {
+  if (isBuiltin(specifier)) return specifier.replace(/^(node:)?/, "node:");
+  return specifier === "quorate" || specifier === "undici" ? specifier : undefined;
 }
 
 // The bundler drops such an export if nothing imports it.
 const ifUsed = (expression) => `/* @__PURE__ */ (() => ${expression})()`;
 
-/** Whether a linked bundle has kept the library's `Client`, or the library as a whole. */
-export function usesClient(linked) {
-  return /\$modules\["quorate"\](\.Client\b|(?!\.))/.test(linked);
+function withNames(module, names) {
+  const named = names.filter((one) => one !== "default").map((one) => `export const ${one} = ${ifUsed(`${module}.${one}`)};`);
+  return `export default ${ifUsed(module)};${named.join("")}`;
 }
 
-/** An esbuild plugin. `exportsOf` has the names that each module of the interpreter exports. */
-export const sandboxImports = (exportsOf) => ({
+/** Whether a linked bundle has kept the library's `Client`, or the library as a whole. */
+export const usesClient = (linked) => /\$sandbox\.module\("quorate"\)(\.Client\b|(?!\.))/.test(linked);
+
+/** The names of the modules that a build has imported from the loader. */
+export function modulesIn({ inputs }) {
+  return Object.keys(inputs).flatMap((input) => /^sandbox:([^?]*)/.exec(input)?.[1] ?? []);
+}
+
+/**
+ * An esbuild plugin. `known` has the library's exports as `quorate`, and the `shapes` of Node.js. With
+ * `isStrict`, the import of something that the sandbox lacks is an error. Otherwise only its use is.
+ */
+export const sandboxImports = (known, { isStrict }) => ({
   name: "sandbox",
   setup(build) {
-    build.onResolve({ filter: /^[^./]|\.node$/ }, ({ path: given, importer, kind }) => {
-      const isRequired = kind === "require-call";
-      const name = isBuiltin(given) ? given.replace(/^(node:)?/, "node:") : given;
-      if (Object.hasOwn(exportsOf, name)) return { path: name, namespace: "sandbox", suffix: isRequired ? "?require" : "" };
-
-      if (/^dotenv(\/config(\.js)?)?$/.test(name)) {
-        const text = "dotenv has no effect in the sandbox; pass variables with --env and --secret";
-        return { path: name, namespace: "absent", pluginData: {}, warnings: [{ text }] };
+    build.onResolve({ filter: /^[^./]/ }, ({ path: specifier, kind }) => {
+      if (/^quorate\/(?!ai$)/.test(specifier)) {
+        return { errors: [{ text: `the sandbox lacks ${specifier}; a hosted worker can import quorate and quorate/ai` }] };
       }
 
-      const user = packageOf(importer);
-      if (name.endsWith(".node")) return { errors: [{ text: nativeCode(user ? `the package ${user.name}` : name) }] };
-      if (!isBuiltin(given) || (user && isReplacedForBrowsers(user, given))) return undefined;
-
-      // Many packages load such a module only if they find themselves in Node.js, or catch its absence.
-      const problem = lacking(name, importer);
-      if (!user || isAddon(user) || kind === "import-statement") return { errors: [{ text: problem }] };
-      return { path: `${name} in ${user.name}`, namespace: "absent", pluginData: { problem } };
+      const name = nameOf(specifier);
+      if (isStrict && name?.startsWith("node:") && !OFFERED.includes(name)) {
+        const offered = OFFERED.filter((one) => !one.includes("/")).map((one) => one.slice("node:".length));
+        const text = `the sandbox lacks ${name}; it has the web's APIs and all or part of ${offered.sort().join(", ")}. Use those, ${RUN_OUTSIDE}`;
+        return { errors: [{ text }] };
+      }
+      return name && { path: name, namespace: "sandbox", suffix: kind === "require-call" ? "?require" : "" };
     });
 
-    build.onLoad({ filter: /./, namespace: "sandbox" }, ({ path: name, suffix }) => ({
-      contents: provided(name, exportsOf[name], suffix === "?require"),
-    }));
+    build.onLoad({ filter: /./, namespace: "sandbox" }, async ({ path: name, suffix }) => {
+      const module = `$sandbox.module(${JSON.stringify(name)})`;
+      if (suffix || !(isStrict || name === "quorate")) return { contents: `module.exports = ${module};` };
+      if (name === "quorate") return { contents: withNames(module, known.quorate) };
 
-    build.onLoad({ filter: /./, namespace: "absent" }, ({ pluginData: { problem } }) => ({
-      contents: problem ? `throw new Error(${JSON.stringify(problem)});` : "exports.config = () => ({ parsed: {} });",
-    }));
+      const constants = Object.keys(known.shapes[name.slice("node:".length)]?.constants ?? {});
+      return { contents: withNames(module, [...new Set([...(await moduleOf(name)).exports, ...constants])]) };
+    });
   },
 });
 
-function isReplacedForBrowsers({ folder }, name) {
-  const { browser } = JSON.parse(fs.readFileSync(path.join(folder, "package.json"), "utf8"));
-  return browser?.[name] !== undefined;
-}
-
-/** Adds the way out to esbuild's message. */
-export function explain(text) {
+// Adds the way out to esbuild's message.
+function explain(text) {
   const [, module, name] = /^No matching export in "sandbox:(.*)" for import "(.*)"/.exec(text) ?? [];
   if (module === "quorate") return `the client library does not export ${name}`;
-  if (module) return `the sandbox's ${module} lacks ${name}; use the web's APIs, ${RUN_OUTSIDE}`;
+  if (module) return `the sandbox's ${module} lacks ${name}; do without it, ${RUN_OUTSIDE}`;
 
-  const [, missing] = /^Could not resolve "([^./].*)"/.exec(text) ?? [];
-  return missing ? `cannot find ${missing}; add its package to package.json with \`npm install\`` : text;
+  const [, specifier, lacking] = /^No matching export in "package:(.*)\?\d+" for import "(.*)"/.exec(text) ?? [];
+  return specifier ? `${specifier} does not export ${lacking}` : text;
+}
+
+/** The text of an error or a warning of esbuild. */
+export function describeMessage({ text, location }) {
+  return location ? `${location.file}:${location.line}:${location.column + 1}: ${explain(text)}` : explain(text);
 }

@@ -3,7 +3,7 @@
 import { createRequire } from "node:module";
 import path from "node:path";
 
-import { INTERPRETER } from "./places.mjs";
+import { esbuild, INTERPRETER } from "./places.mjs";
 
 export function offline() {
   const advice = "move the request into a handler";
@@ -25,7 +25,7 @@ export const withoutThread = {
 };
 
 /** Returns the package's exports as `quorate`, and the library's `hosting`. */
-export async function loadLibrary(esbuild) {
+export async function loadLibrary() {
   const { outputFiles } = await esbuild.build({
     stdin: {
       contents: `

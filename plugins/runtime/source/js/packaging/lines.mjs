@@ -1,4 +1,4 @@
-// Reduces a source map to what guest/stack.js needs, and can read quickly.
+// Reduces a source map to what guest/lines.js needs, and can read quickly.
 //
 // The table is `{ files, lines }`. For each line of the bundle, `lines` has the entries
 // `COLUMN,FILE,LINE`, separated by spaces: from that column on, the code is from that line of
@@ -22,8 +22,10 @@ function decode(segment) {
   return numbers;
 }
 
-export function lineTable({ sources, mappings }) {
-  const isOwn = sources.map((source) => !/^(sandbox|absent):|^</.test(source));
+/** `nameOf` turns a source of the map into the name that a stack trace shows. */
+export function lineTable({ sources, mappings }, nameOf) {
+  // The bundler's plugins make up the others.
+  const isOwn = sources.map((source) => !/^[a-z-]{2,}:|^</.test(source));
   let [file, line] = [0, 0];
 
   const lines = mappings.split(";").map((segments) => {
@@ -42,5 +44,5 @@ export function lineTable({ sources, mappings }) {
     }
     return entries.join(" ");
   });
-  return { files: sources, lines };
+  return { files: sources.map((source, at) => (isOwn[at] ? nameOf(source) : "")), lines };
 }

@@ -1,0 +1,99 @@
+// Collects the data behind modules/intl/, as the files of the layer's folder `intl`.
+//
+// Numbers, plurals, lists and relative times are formatted by FormatJS, from its own data. Its dates differ
+// from those of Node.js for many options, and it has no collator, so the data for those, and for time zones,
+// is read out of the ICU in the Node.js that deploys.
+
+import fs from "node:fs";
+import os from "node:os";
+import path from "node:path";
+
+import { cached, digestOf, digestOfOwn } from "../cache.mjs";
+import { esbuild, filesIn, INTERPRETER } from "../places.mjs";
+import { runScript } from "../programs.mjs";
+
+export const INTL_MODULES = ["collator", "dates", "formats", "segmenter", "tags", "zones"].map((name) => `intl/${name}`);
+
+// Each costs a moment at the first deploy. A worker also gets every locale that its source names.
+const USUAL_LOCALES = "ar de en en-AU en-CA en-GB en-IN es fr hi it ja ko nl pl pt ru sv tr zh".split(" ");
+const WITH_REGION = /["'`]([a-z]{2,3}(?:-[A-Z][a-z]{3})?-(?:[A-Z]{2}|\d{3}))(?:-u-[\w-]+)?["'`]/g;
+const AS_ARGUMENT = /(?:\btoLocale\w+|\bIntl\.\w+|\bsetLocale|\blocaleCompare\([^()]*),?\(?\s*["'`]([a-z]{2,3})["'`]/g;
+const FORMATJS_CLASSES = ["DisplayNames", "ListFormat", "NumberFormat", "PluralRules", "RelativeTimeFormat"];
+
+// Locales with the same key have the same data, such as de and de-DE.
+const keyOf = (tag) => new Intl.Locale(tag).minimize().baseName;
+const isKnown = (tag) => Intl.DateTimeFormat.supportedLocalesOf(tag, { localeMatcher: "lookup" }).length > 0;
+
+/** The keys of the locales that a worker gets. */
+export function localesIn(source, variables) {
+  const fromVariables = Object.values(variables).map((value) => `"${value.split(".")[0].replace("_", "-")}"`);
+  const text = [source, ...fromVariables].join("\n");
+  const named = [...text.matchAll(WITH_REGION), ...text.matchAll(AS_ARGUMENT)].map(([, tag]) => tag);
+  return [...new Set([...USUAL_LOCALES, ...named.filter(isKnown)].map(keyOf))].sort();
+}
+
+// The tags by which code may ask for a locale, such as zh, zh-CN, zh-Hans and zh-Hans-CN.
+function tagsOf(key) {
+  const { language, script, region } = new Intl.Locale(key).maximize();
+  const tags = [[language], [language, region], [language, script], [language, script, region]].map((parts) => parts.join("-"));
+  return [key, ...tags.filter((tag) => keyOf(tag) === key)];
+}
+
+// Returns a script like those of packaging/script.mjs, which hands FormatJS's data to the classes that it gets.
+async function formatJsData(key, name) {
+  const folder = path.join(INTERPRETER, "node_modules/@formatjs", `intl-${name.toLowerCase()}`, "locale-data");
+  const { language, script, region } = new Intl.Locale(key).maximize();
+  const candidates = [key, `${language}-${script}-${region}`, `${language}-${script}`, language];
+  const file = candidates.map((tag) => path.join(folder, `${tag}.js`)).find(fs.existsSync);
+  if (!file) return undefined;
+
+  const { code } = await esbuild.transform(fs.readFileSync(file), { minify: true, charset: "utf8" });
+  return `(function ($sandbox, Intl) {${code}})`;
+}
+
+// Runs extract.mjs in processes of their own, one for each core. Returns the folder of each task.
+async function extract(tasks, digest, ...args) {
+  const folders = [];
+  const queue = [...tasks.entries()];
+  async function work() {
+    for (const [at, task] of takeEach(queue)) {
+      const script = path.join(INTERPRETER, "packaging/intl/extract.mjs");
+      folders[at] = await cached("intl", digestOf(digest, task), (staging) => runScript([script, staging, task, ...args]));
+    }
+  }
+
+  await Promise.all(Array.from({ length: os.availableParallelism() }, work));
+  return folders;
+}
+
+function* takeEach(queue) {
+  while (queue.length > 0) yield queue.shift();
+}
+
+/** Returns each file's content by its name. */
+export async function intlData(keys) {
+  console.error("collecting the data of locales and time zones (first use only)");
+  const digest = digestOfOwn(...["collation", "dates", "extract", "zones"].map((name) => `packaging/intl/${name}.mjs`));
+  const [zones] = await extract(["zones"], digest);
+  const locales = await extract(keys, digest, zones);
+
+  const files = {};
+  for (const folder of [zones, ...locales]) {
+    for (const file of filesIn(folder)) files[path.relative(folder, file)] = fs.readFileSync(file);
+  }
+
+  const index = {};
+  for (const key of keys) {
+    for (const name of FORMATJS_CLASSES) {
+      const script = await formatJsData(key, name);
+      if (script) files[`${key}/${name}.js`] = script;
+    }
+
+    for (const tag of tagsOf(key)) {
+      const resolvedBy = (name) => [name, new Intl[name](tag, name === "DisplayNames" ? { type: "region" } : {}).resolvedOptions().locale];
+      const classes = ["Collator", "DateTimeFormat", "Segmenter", ...FORMATJS_CLASSES];
+      index[tag] = { key, resolved: Object.fromEntries(classes.map(resolvedBy)) };
+    }
+  }
+  return { ...files, "locales.json": JSON.stringify(index) };
+}
