@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::guests;
 use crate::harness::{
     QUORATE, TIMEOUT, TestCluster, agent, cluster_spec, create_cluster, create_cluster_of,
-    finished, http, until_async, worker, write_file,
+    finished, http, quorate, until_async, worker, write_file,
 };
 
 /// The agent `digger`, which logs its name and returns one letter.
@@ -269,6 +269,16 @@ async fn signatures_are_enforced_and_releases_run_by_name() {
     assert_eq!([call(&env, "old", "x").await, call(&env, "new", "x").await], ["a", "b"]);
     env.exits("agent deploy digger@1.0.0 --name again", 5, &["older than 2.0.0"]);
     env.exits("agent deploy digger@1.0.0 -c old --replicas 2", 0, &["2 of 2"]);
+
+    // A rollback may restore an older version, but only that of a trusted publisher.
+    env.run("agent deploy digger@2.0.0");
+    env.run("plugin distrust acme");
+    env.exits("agent rollback digger", 5, &["does not trust"]);
+    assert_eq!(call(&env, "old", "x").await, "b");
+
+    env.run(&format!("{trust} --grant log --grant clock"));
+    env.exits("agent rollback digger", 0, &["digger@2.0.0 -> digger@1.0.0"]);
+    assert_eq!(call(&env, "old", "x").await, "a");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -292,4 +302,62 @@ async fn apply_in_one_namespace_leaves_another_on_its_own_code() {
 
     env.run(&format!("{upgrade} --all-namespaces"));
     assert_eq!(letters(), [Some('3'), Some('3')]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn operator_of_a_namespace_rolls_back_only_its_own_deploy() {
+    let env = TestCluster::with_workers(1, &[]).await;
+    let file = |letter: u8| write_file(env.dir(), &format!("{letter}.wasm"), &version(letter));
+    let answer = |namespace| env.run(&format!("call dig -i x -n {namespace}")).chars().next();
+    for namespace in ["a", "b"] {
+        for letter in [b'1', b'2'] {
+            env.run(&format!("agent deploy {} --name mine -n {namespace}", file(letter)));
+        }
+    }
+
+    let created = env.run("token create team --role operator -n a");
+    let token = created.lines().next().expect("a secret");
+    let roll_back = |namespace: &str| {
+        let line = format!("agent rollback mine -n {namespace}");
+        tokio::task::block_in_place(|| quorate(&line, &env.urls(), token))
+    };
+
+    let (code, output) = roll_back("b");
+    assert_eq!(code, Some(5), "{output}");
+    let (code, output) = roll_back("a");
+    assert_eq!(code, Some(0), "{output}");
+    assert_eq!(["a", "b"].map(answer), [Some('1'), Some('2')]);
+
+    env.exits("agent rollback mine -n a", 4, &["has no previous version"]);
+    env.exits("agent rollback nobody -n a", 3, &["no deployment or plugin `nobody`"]);
+    env.exits("audit ls", 0, &["roll back agent"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn log_lines_name_their_task_and_are_selected_by_it() {
+    let env = TestCluster::with_workers(1, &[]).await;
+    env.run(&format!("agent deploy {}", write_file(env.dir(), "a.wasm", &version(b'a'))));
+
+    let spec = TaskSpec { capabilities: vec!["dig".to_owned()], ..TaskSpec::default() };
+    let mut tasks = Vec::new();
+    for _task in 0..2 {
+        let task = env.client.submit(spec.clone()).await.expect("accepted").id;
+        finished(&env.client, task).await;
+        tasks.push(task.to_string());
+    }
+    call(&env, "dig", "x").await;
+
+    let tasks_of = |arguments: &str| -> Value {
+        let output = env.run(&format!("agent logs {arguments} -o json"));
+        let logs: Value = serde_json::from_str(&output).expect("JSON");
+        logs["lines"].as_array().expect("lines").iter().map(|line| line["task"].clone()).collect()
+    };
+    let first = &tasks[0];
+    assert_eq!(tasks_of("digger"), json!([first, tasks[1], null]));
+    assert_eq!(tasks_of(&format!("--task {first}")), json!([first]));
+    assert_eq!(tasks_of(&format!("digger --task {first}")), json!([first]));
+    assert_eq!(tasks_of(&format!("other --task {first}")), json!([]));
+
+    env.exits("agent logs digger", 0, &[&format!("digger.1 {first} info: digger")]);
+    env.exits(&format!("agent logs --task {first} -n other"), 3, &["not `other`"]);
 }

@@ -225,6 +225,15 @@ async fn deployments_and_swarms(walk: &mut Walk) {
     }
     let scale = r#"POST /v1/deployments/scaled/scale {"replicas": 2}"#;
     walk.write("POST /v1/deployments/{name}/scale", scale, ["2", "3"]).await;
+
+    let next = guests::agent(&[], "(call $inline (i32.const 0) (i32.const 0))");
+    let blob = client([walk.urls[0].clone()], &walk.token).put_blob(next.into()).await;
+    let next = blob.expect("stored").sha256;
+    walk.plain(&deploy("undone")).await;
+    walk.plain(&deploy("undone").replace(&digest.to_string(), &next.to_string())).await;
+    let rollback = "POST /v1/deployments/undone/rollback";
+    walk.write("POST /v1/deployments/{name}/rollback", rollback, ["undone", "scaled"]).await;
+
     let undeploy = "DELETE /v1/deployments/gone";
     walk.write("DELETE /v1/deployments/{name}", undeploy, ["gone", "scaled"]).await;
     walk.plain(&deploy("gone")).await;

@@ -64,6 +64,7 @@ const WRITES: &[(&str, i32)] = &[
     ("agent deploy dev-echo --name echo --concurrency 2 --unset secret", 0),
     ("secret rm KEY", 0),
     ("agent apply nothing@1.0.0", 3),
+    ("agent rollback echo", 4),
     ("agent promote nobody", 3),
     ("agent rm echo.1", 0),
     ("agent scale echo 2", 0),
@@ -223,7 +224,6 @@ fn variable_never_lets_a_command_reach_all_namespaces() {
         "token create ci --role operator",
         "cluster invite --role worker",
         "cluster invite",
-        "agent rollback dev-echo",
         "plugin rm crier@1.0.0",
         "token revoke production",
     ] {

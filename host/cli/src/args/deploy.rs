@@ -2,6 +2,7 @@
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum, value_parser};
 use quorate_node::Grant;
+use quorate_types::TaskId;
 use quorate_types::deployment::REPLICAS_MAX;
 
 use super::instance::InstanceArgs;
@@ -55,7 +56,8 @@ Examples:
     #[command(after_help = "\
 Examples:
   quorate agent logs crier
-  quorate agent logs crier.2 --follow")]
+  quorate agent logs crier.2 --follow
+  quorate agent logs --task t0001000000000001")]
     Logs(LogsArgs),
 }
 
@@ -222,11 +224,14 @@ pub(crate) struct UpgradeArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  quorate agent rollback crier")]
+#[command(after_help = "\
+Examples:
+  quorate agent rollback worker
+  quorate agent rollback crier --all-namespaces")]
 pub(crate) struct RollbackArgs {
-    /// Plugin name, as the component declares it.
-    pub(crate) plugin: Name,
-    /// Roll the plugin back although it is deployed outside the namespace `default`.
+    /// Name of a deployment, or of a plugin as its component declares it.
+    pub(crate) name: Name,
+    /// Undo an `agent apply --all-namespaces`.
     #[arg(long)]
     pub(crate) all_namespaces: bool,
 }
@@ -253,8 +258,11 @@ pub(crate) struct ScaleArgs {
 #[derive(Debug, Args)]
 pub(crate) struct LogsArgs {
     /// Name of a deployment or of a hosted agent in the namespace, or an agent id.
-    #[arg(value_name = "NAME|ID")]
-    pub(crate) name: Name,
+    #[arg(value_name = "NAME|ID", required_unless_present = "task")]
+    pub(crate) name: Option<Name>,
+    /// Show only the lines that were logged for this task.
+    #[arg(long, value_name = "ID")]
+    pub(crate) task: Option<TaskId>,
     /// Show this many of the latest lines, at most 1000.
     #[arg(long, alias = "tail", value_name = "N", default_value_t = 100)]
     #[arg(value_parser = value_parser!(u32).range(1..=1000))]

@@ -436,7 +436,7 @@ Examples:
     /// Upgrade a plugin's agents, or with --namespace its deployments there. Work in flight finishes
     /// on the old version.
     Apply(deploy::UpgradeArgs),
-    /// Undo an `agent apply` that named no namespace.
+    /// Restore the version before the last `agent deploy` or `agent apply`.
     Rollback(deploy::RollbackArgs),
     /// Deregister an agent and requeue its leased tasks.
     #[command(visible_alias = "delete", after_help = "Example:\n  quorate agent rm a3")]

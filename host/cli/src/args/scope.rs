@@ -120,7 +120,7 @@ impl Command {
                 AgentCommand::Apply(UpgradeArgs { all_namespaces: true, .. })
                 | AgentCommand::Rollback(RollbackArgs { all_namespaces: true, .. }),
             ) => global(Request, AGENTS),
-            Self::Agent(AgentCommand::Rollback(_)) => request(Reach::AllNamespaces, AGENTS),
+            Self::Agent(AgentCommand::Rollback(_)) => namespaced(Request, DEPLOYMENTS),
             Self::Agent(AgentCommand::Proxy(_)) => namespaced(Stream, AGENTS),
             Self::Agent(
                 AgentCommand::Ls { .. }
@@ -160,6 +160,7 @@ impl Command {
                 | PluginCommand::Test(_)
                 | PluginCommand::Check(_)
                 | PluginCommand::Run(_)
+                | PluginCommand::Interpret(_)
                 | PluginCommand::Bench(_)
                 | PluginCommand::Sign(_)
                 | PluginCommand::Inspect(_),

@@ -5,6 +5,7 @@ pub(super) mod instance;
 mod logs;
 mod proxy;
 pub(super) mod redeploy;
+mod rollback;
 mod source;
 mod upgrade;
 

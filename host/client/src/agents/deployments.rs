@@ -10,7 +10,7 @@ use quorate_types::deployment::{
 use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::plugin::Version;
 use quorate_types::query::Consistency;
-use quorate_types::{AgentId, Digest, Time};
+use quorate_types::{AgentId, Digest, TaskId, Time};
 use reqwest::Method;
 use serde_json::json;
 
@@ -100,6 +100,17 @@ impl Client {
         self.send(self.once(request.json(&json!({ "replicas": replicas }))?)).await
     }
 
+    /// Restores the component that a deployment had before its current one, and keeps the settings.
+    /// Returns once the change is committed.
+    pub async fn roll_back_deployment(
+        &self,
+        id: &DeploymentName,
+    ) -> Result<DeploymentView, ClientError> {
+        let request = request(Method::POST, id, Some("rollback"));
+        let request = request.timeout(Duration::from_millis(DEADLINE_MS_MAX));
+        self.send(self.once(request.attempt_timeout_min(DEPLOY_ATTEMPT_TIMEOUT))).await
+    }
+
     /// Stops a deployment's replicas. The deployment exists until the last has finished its work.
     pub async fn undeploy(&self, id: &DeploymentName) -> Result<(), ClientError> {
         self.send_discarding(self.once(request(Method::DELETE, id, None))).await
@@ -155,6 +166,17 @@ impl Client {
         limit: u32,
     ) -> Result<AgentLogs, ClientError> {
         let request = HttpRequest::get(&["v1", "agents", &agent.to_string(), "logs"]);
+        self.send(request.query("after", after.0).query("limit", limit)).await
+    }
+
+    /// Like [`Self::deployment_logs`], for the lines that hosted agents logged for one task.
+    pub async fn task_logs(
+        &self,
+        task: TaskId,
+        after: Time,
+        limit: u32,
+    ) -> Result<AgentLogs, ClientError> {
+        let request = HttpRequest::get(&["v1", "tasks", &task.to_string(), "logs"]);
         self.send(request.query("after", after.0).query("limit", limit)).await
     }
 }

@@ -79,7 +79,9 @@ structs! {
         index: Index
     }
     agent_log::AgentLogs { lines: Vec<agent_log::LogLine>, missing: Vec<NodeId> }
-    agent_log::LogLine { at: Time, node: NodeId, agent: String, level: String, text: String }
+    agent_log::LogLine {
+        at: Time, node: NodeId, agent: String, task: Option<TaskId>, level: String, text: String
+    }
     attestation::AttemptFailure { error: String, retry: bool }
     attestation::Attestation {
         witness: attestation::Attester, agent: AgentId, token: Token, spec: Digest, result: Digest,

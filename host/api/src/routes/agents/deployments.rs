@@ -15,7 +15,7 @@ use quorate_types::{Digest, Request, RequestError, Time};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::routes::blobs::check_readable;
+use crate::routes::blobs::{check_layers_readable, check_readable};
 use crate::server::answer::{Json, NoContent};
 use crate::server::input::only;
 use crate::server::{ApiError, ApiResult, Input, body};
@@ -127,6 +127,7 @@ async fn component_of(input: &Input) -> Result<(Digest, DeploymentSpec), ApiErro
     spec.swarms.iter().try_for_each(|name| check_addressable("a swarm", name))?;
     input.warn_of_capabilities(capabilities);
 
+    let is_release = plugin.is_some();
     let digest = match (plugin, digest) {
         (None, Some(digest)) => digest,
         (Some(plugin), None) => release(input, &plugin).await?,
@@ -140,6 +141,10 @@ async fn component_of(input: &Input) -> Result<(Digest, DeploymentSpec), ApiErro
     input.audit("digest", digest.short());
 
     check_readable(input, digest).await?;
+    // A release is published to every namespace, with its layers.
+    if !is_release {
+        check_layers_readable(input, digest).await?;
+    }
     for mount in spec.mounts.values() {
         check_readable(input, mount.digest).await?;
     }
@@ -179,6 +184,11 @@ pub(crate) async fn scale(
     change(input, DeploymentRequest::Scale(name_of(input), replicas), input.deadline()).await
 }
 
+pub(crate) async fn roll_back(input: &Input) -> ApiResult<Json<DeploymentView>> {
+    let request = DeploymentRequest::RollBack(name_of(input));
+    change(input, request, input.deadline_or(DEPLOY_MS_DEFAULT)).await
+}
+
 pub(crate) async fn undeploy(input: &Input) -> ApiResult<NoContent> {
     let request = Request::Deployment(DeploymentRequest::Undeploy(name_of(input)));
     input.commit(request).await
@@ -204,20 +214,34 @@ pub(crate) async fn agent_logs(input: &Input) -> ApiResult<Json<AgentLogs>> {
     Ok(Json(gather(input, window, spec.namespace, spec.name).await?))
 }
 
+pub(crate) async fn task_logs(input: &Input) -> ApiResult<Json<AgentLogs>> {
+    let id = input.id()?;
+    let (after, limit) = window(input)?;
+    let (task, _is_stale) = input.request(op::task(id, Consistency::Linearizable)).await?;
+
+    let namespace = task.spec.namespace;
+    let query = LogQuery { namespace, name: String::new(), after, limit, task: Some(id) };
+    Ok(Json(ask_members(input, query).await?))
+}
+
 /// The parameters `after` and `limit`.
 pub(crate) fn window(input: &Input) -> Result<(Time, u32), ApiError> {
     let after = Time(input.params.one("after")?.unwrap_or_default());
     Ok((after, input.params.page_size()?.min(LOG_LINES_MAX)))
 }
 
-/// Asks every member, because a replica leaves its lines behind when it moves.
+/// The lines of the deployment, the agent or the slot with this name.
 pub(crate) async fn gather(
     input: &Input,
     (after, limit): (Time, u32),
     namespace: String,
     name: String,
 ) -> Result<AgentLogs, ApiError> {
-    let query = LogQuery { namespace, name, after, limit };
+    ask_members(input, LogQuery { namespace, name, after, limit, task: None }).await
+}
+
+/// Asks every member, because a replica leaves its lines behind when it moves.
+async fn ask_members(input: &Input, query: LogQuery) -> Result<AgentLogs, ApiError> {
     let members = input.request(op::members()).await?;
     let deadline_ms = input.deadline().min(LOGS_TIMEOUT_MS);
     let answers = members.iter().map(|member| {
@@ -232,6 +256,6 @@ pub(crate) async fn gather(
         }
     }
     logs.lines.sort_by_key(|line| line.at);
-    logs.lines.drain(..logs.lines.len().saturating_sub(limit as usize));
+    logs.lines.drain(..logs.lines.len().saturating_sub(query.limit as usize));
     Ok(logs)
 }

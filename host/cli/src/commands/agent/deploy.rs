@@ -30,10 +30,11 @@ use crate::commands::{Session, consistency, or_dash, prior_state};
 use crate::deadline;
 use crate::exit::{Exit, fatal};
 use crate::output::{Table, comma_list, notice, quote};
+use crate::plugin::parts::Parts;
 use crate::plugin::source::is_source;
 use crate::plugin::{PluginRef, warn_of_fake_network};
 
-const CHECKING: &str = "note: waiting for the leader to compile and check the component";
+pub(super) const CHECKING: &str = "note: waiting for the leader to compile and check the component";
 /// A component of this size compiles in a second or two.
 const COMPILED_HERE_BYTES_MAX: usize = 2 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -153,7 +154,7 @@ impl Session<'_> {
         if name.is_none() && (has_source || bytes.len() <= COMPILED_HERE_BYTES_MAX) {
             name = Some(declared_name(component, &bytes)?);
         }
-        let digest = crate::commands::upload(&self.client, bytes.clone()).await?.sha256;
+        let digest = Parts::split(bytes.clone())?.upload(&self.client).await?;
         if let Some(name) = name {
             return Ok(Stored { name, digest, bytes: Some(bytes) });
         }
@@ -370,7 +371,7 @@ fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 20] {
 }
 
 /// Says how a deploy has changed an existing deployment.
-fn print_changes(before: &DeploymentView, after: &DeploymentView) {
+pub(super) fn print_changes(before: &DeploymentView, after: &DeploymentView) {
     let print = |setting: &str, old: &str, new: &str| {
         notice(&format!("note: deployment `{}` changes {setting}: {old} -> {new}", after.name));
     };

@@ -2,9 +2,8 @@
 //!
 //! A flag comes first, then a stored setting, and then an option in the worker's source.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use quorate_node::source::{Description, Source, WorkerOptions};
+use quorate_types::Digest;
 use quorate_types::deployment::{
     DeploymentName, DeploymentSpec, DeploymentState, DeploymentView, Replicas,
 };
@@ -73,6 +72,28 @@ impl Session<'_> {
             kept.remove(unset);
         }
         Ok(kept.merge(request, new.map(|it| it.options).unwrap_or_default()))
+    }
+
+    /// The settings of a deployment that was rolled back, with the options of the restored source
+    /// in place of those of the withdrawn one.
+    pub(super) async fn settings_after_rollback(
+        &self,
+        withdrawn: Option<WorkerOptions>,
+        restored: &DeploymentView,
+    ) -> anyhow::Result<DeploymentSpec> {
+        let spec = restored.spec.clone();
+        let Some(withdrawn) = withdrawn else { return Ok(spec) };
+
+        let options = self.worker_options(restored.digest).await?;
+        Ok(Kept::new(spec, &withdrawn).over(options.unwrap_or_default()))
+    }
+
+    /// The options in a stored component, if it holds a worker's source.
+    pub(super) async fn worker_options(
+        &self,
+        digest: Digest,
+    ) -> anyhow::Result<Option<WorkerOptions>> {
+        Ok(description_of(&self.client.get_blob(digest).await?).map(|it| it.options))
     }
 
     async fn stored_deployment(
@@ -144,19 +165,29 @@ impl Kept {
         }
     }
 
+    /// Fills the settings that are not stored with the options of a source.
+    fn over(self, source: WorkerOptions) -> DeploymentSpec {
+        let Self { mut spec, concurrency, weight } = self;
+        spec.slots = concurrency.or(source.concurrency).unwrap_or(1);
+        spec.weight = weight.or(source.weight).unwrap_or(1);
+        spec.labels = source.labels.into_iter().chain(spec.labels).collect();
+        spec.swarms.extend(source.swarms);
+        spec
+    }
+
     fn merge(
         self,
         Request { args, flags, .. }: Request<'_>,
         source: WorkerOptions,
     ) -> DeploymentSpec {
-        let Self { mut spec, concurrency, weight } = self;
+        let mut spec = self.over(source);
         let flags = flags.clone();
 
         if args.every_node || args.replicas.is_some() {
             spec.replicas = flags.replicas;
         }
-        spec.slots = args.concurrency.or(concurrency).or(source.concurrency).unwrap_or(1);
-        spec.weight = args.weight.or(weight).or(source.weight).unwrap_or(1);
+        spec.slots = args.concurrency.unwrap_or(spec.slots);
+        spec.weight = args.weight.unwrap_or(spec.weight);
 
         // These lists are replaced whole, so that naming fewer grants or hosts narrows them.
         spec.grants = flags.grants.or(spec.grants);
@@ -178,11 +209,8 @@ impl Kept {
         spec.secrets.extend(flags.secrets);
         spec.on.extend(flags.on);
         spec.mounts.extend(flags.mounts);
-
-        let labels = source.labels.into_iter().chain(spec.labels).chain(flags.labels);
-        spec.labels = labels.collect::<BTreeMap<_, _>>();
-        let swarms = source.swarms.into_iter().chain(spec.swarms).chain(flags.swarms);
-        spec.swarms = swarms.collect::<BTreeSet<_>>();
+        spec.labels.extend(flags.labels);
+        spec.swarms.extend(flags.swarms);
 
         spec.tmp_bytes = flags.tmp_bytes.or(spec.tmp_bytes);
         spec.memory_bytes = flags.memory_bytes.or(spec.memory_bytes);

@@ -1,4 +1,4 @@
-//! `quorate agent apply` and `rollback`, which change the component of a plugin's agents.
+//! `quorate agent apply`, which changes the component of a plugin's agents.
 //!
 //! A plugin's slot spans all namespaces. So an upgrade of one namespace leaves the slot alone, and
 //! deploys the component to each of its deployments.
@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use quorate_client::{PolicyOptions, PolicySource};
+use quorate_node::source::Bundle;
 use quorate_types::deployment::{DeploymentName, DeploymentView, Deployments};
 use quorate_types::plugin::agent_slot;
 use quorate_types::service::Consistency;
@@ -13,11 +14,12 @@ use quorate_types::task::NAMESPACE_DEFAULT;
 
 use super::redeploy::is_undeployed;
 use super::{check_is_agent, declared_name, deploy, not_a_component};
-use crate::args::deploy::{RollbackArgs, UpgradeArgs};
-use crate::commands::{Session, upload};
+use crate::args::deploy::UpgradeArgs;
+use crate::commands::Session;
 use crate::exit::{Exit, fatal};
 use crate::output::progress::Progress;
 use crate::output::{comma_list, notice, quote};
+use crate::plugin::parts::Parts;
 use crate::plugin::warn_of_fake_network;
 
 impl Session<'_> {
@@ -45,19 +47,12 @@ impl Session<'_> {
         self.upgrade_slot(&plugin, source, args).await
     }
 
-    pub(super) async fn roll_back_agent(&self, args: &RollbackArgs) -> anyhow::Result<()> {
-        if !args.all_namespaces {
-            let next = "pass --all-namespaces; for one namespace, apply the earlier component \
-                        with -n NAME";
-            self.check_is_only_in_default(&args.plugin, next).await?;
-        }
-
-        self.roll_back(&agent_slot(&args.plugin)).await?;
-        self.await_upgrade(&args.plugin).await.map(drop)
-    }
-
     /// Two teams may have unrelated plugins of one name.
-    async fn check_is_only_in_default(&self, plugin: &str, next: &str) -> anyhow::Result<()> {
+    pub(super) async fn check_is_only_in_default(
+        &self,
+        plugin: &str,
+        next: &str,
+    ) -> anyhow::Result<()> {
         let all = self.client.deployments(None, Consistency::Linearizable).await?.deployments;
         let own = all.into_iter().filter(|it| it.plugin == plugin && !is_undeployed(it));
         let namespaces: BTreeSet<String> = own.map(|it| it.namespace).collect();
@@ -85,7 +80,9 @@ impl Session<'_> {
         }
 
         let digest = match source {
-            PolicySource::Component(bytes, _name) => upload(&self.client, bytes).await?.sha256,
+            PolicySource::Component(bytes, _name) => {
+                Parts::split(bytes)?.upload(&self.client).await?
+            }
             PolicySource::Blob(digest, _name) => digest,
             PolicySource::Builtin(name) => return Err(not_a_component(&name)),
         };
@@ -125,6 +122,14 @@ impl Session<'_> {
             PolicyOptions { force: args.force, allow_slow: true, ..PolicyOptions::default() };
 
         let progress = Progress::spinner(&format!("uploading and compiling {plugin}"));
+        let source = match source {
+            PolicySource::Component(bytes, name) if Bundle::read(&bytes)?.is_some() => {
+                PolicySource::Blob(Parts::split(bytes)?.upload(&self.client).await?, name)
+            }
+            PolicySource::Component(..) | PolicySource::Blob(..) | PolicySource::Builtin(_) => {
+                source
+            }
+        };
         let applied = self.client.apply_policy(&slot, source, terms).await?;
         drop(progress);
 

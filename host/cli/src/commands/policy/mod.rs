@@ -148,7 +148,7 @@ impl Session<'_> {
         Err(fatal(Exit::NotFound, message, "quorate policy ls"))
     }
 
-    async fn find_slot(&self, slot: &str) -> anyhow::Result<Option<PolicyView>> {
+    pub(super) async fn find_slot(&self, slot: &str) -> anyhow::Result<Option<PolicyView>> {
         let policies = self.client.policies(Consistency::Linearizable).await?.policies;
         Ok(policies.into_iter().find(|policy| policy.slot == slot))
     }

@@ -26,7 +26,7 @@ use quorate_types::service::op::{self, unexpected_reply};
 use quorate_types::service::{Consistency, NodePhase, ReplyFuture};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::worker_stream::{WorkAnswer, WorkRequest};
-use quorate_types::{AgentId, Digest, Incarnation, NodeService, Payload, RequestError};
+use quorate_types::{AgentId, Digest, Incarnation, NodeService, Payload, RequestError, TaskId};
 use quorate_wasm::agent::workflow::JournalEnv;
 use quorate_wasm::{AgentCall, AgentEnv, ClusterEnv};
 use tokio::sync::Notify;
@@ -241,6 +241,10 @@ impl AgentEnv for AgentEnvironment {
 
     fn log(&self, level: quorate_wasm::Level, text: &str) {
         self.log.write(level, text);
+    }
+
+    fn log_for_task(&self, task: TaskId, level: quorate_wasm::Level, text: &str) {
+        self.log.write_for(Some(task), level, text);
     }
 
     fn variables(&self) -> Vec<(String, String)> {

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use quorate_types::agent_log::{LOG_LINES_MAX, LogLine, LogQuery};
 use quorate_types::deployment::split_replica_name;
 use quorate_types::text::clipped;
-use quorate_types::{NodeId, Time};
+use quorate_types::{NodeId, TaskId, Time};
 use quorate_wasm::Level;
 
 /// Bytes in one buffer, which also bounds a node's answer. The oldest lines are dropped first.
@@ -58,6 +58,30 @@ struct Buffers {
     latest: Time,
 }
 
+impl Buffers {
+    /// The lines of a deployment, of one of its replicas, or of an agent from the config file.
+    fn of_name(&self, namespace: &str, name: &str) -> Vec<&LogLine> {
+        let of = |source: &str| self.by_source.get(&(namespace.to_owned(), source.to_owned()));
+        if let Some(whole) = of(name) {
+            return whole.lines.iter().collect();
+        }
+
+        let deployment = split_replica_name(name).and_then(|(deployment, _number)| of(deployment));
+        let lines = deployment.into_iter().flat_map(|buffer| &buffer.lines);
+        lines.filter(|line| line.agent == name).collect()
+    }
+
+    /// The lines of a task, oldest first. Its attempts may have run on several agents.
+    fn of_task(&self, namespace: &str, task: TaskId) -> Vec<&LogLine> {
+        let buffers = self.by_source.iter().filter(|((own, _name), _buffer)| own == namespace);
+        let lines = buffers.flat_map(|(_source, buffer)| &buffer.lines);
+
+        let mut lines: Vec<_> = lines.filter(|line| line.task == Some(task)).collect();
+        lines.sort_by_key(|line| line.at);
+        lines
+    }
+}
+
 /// All buffers of a node. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct AgentLogs {
@@ -84,34 +108,43 @@ impl AgentLogs {
     }
 
     pub(crate) fn read(&self, query: &LogQuery) -> Vec<LogLine> {
-        let LogQuery { namespace, name, after, limit } = query;
+        let LogQuery { namespace, name, after, limit, task } = query;
         let buffers = self.buffers.lock();
-        let of = |source: &str| buffers.by_source.get(&(namespace.clone(), source.to_owned()));
-        let whole = of(name);
-        let buffer = whole.or_else(|| of(split_replica_name(name)?.0));
-        let newest = buffer.into_iter().flat_map(|buffer| buffer.lines.iter().rev());
-        let newest = newest.take_while(|line| line.at > *after);
-        let wanted = newest.filter(|line| whole.is_some() || line.agent == *name);
-        let mut lines: Vec<_> = wanted.take(*limit as usize).cloned().collect();
-        lines.reverse();
-        lines
+        let mut lines = match task {
+            Some(task) => buffers.of_task(namespace, *task),
+            None => buffers.of_name(namespace, name),
+        };
+
+        lines.retain(|line| line.at > *after);
+        let surplus = lines.len().saturating_sub(*limit as usize);
+        lines.into_iter().skip(surplus).cloned().collect()
     }
 }
 
 impl AgentLog {
     /// Writes a line of the agent to the node's own log, and keeps it.
     pub(crate) fn write(&self, level: Level, text: &str) {
+        self.write_for(None, level, text);
+    }
+
+    /// Like [`Self::write`], with the task whose handler wrote the line.
+    pub(crate) fn write_for(&self, id: Option<TaskId>, level: Level, text: &str) {
         let agent = self.agent.as_str();
+        let task = id.map(tracing::field::display);
         match level {
-            Level::Debug => tracing::debug!(target: "quorate::agent", agent, "{text}"),
-            Level::Info => tracing::info!(target: "quorate::agent", agent, "{text}"),
-            Level::Warn => tracing::warn!(target: "quorate::agent", agent, "{text}"),
-            Level::Error => tracing::error!(target: "quorate::agent", agent, "{text}"),
+            Level::Debug => tracing::debug!(target: "quorate::agent", agent, task, "{text}"),
+            Level::Info => tracing::info!(target: "quorate::agent", agent, task, "{text}"),
+            Level::Warn => tracing::warn!(target: "quorate::agent", agent, task, "{text}"),
+            Level::Error => tracing::error!(target: "quorate::agent", agent, task, "{text}"),
         }
-        self.keep(level, text);
+        self.keep_for(id, level, text);
     }
 
     pub(crate) fn keep(&self, level: Level, text: &str) {
+        self.keep_for(None, level, text);
+    }
+
+    fn keep_for(&self, task: Option<TaskId>, level: Level, text: &str) {
         let level = level_name(level);
         let mut text = clipped(text.to_owned(), LINE_BYTES_MAX);
         text.shrink_to_fit();
@@ -119,7 +152,7 @@ impl AgentLog {
         let Buffers { by_source, bytes, latest } = &mut *self.logs.buffers.lock();
         *latest = now.max(Time(latest.0 + 1));
         let (node, agent) = (self.logs.node, self.agent.clone());
-        let line = LogLine { at: *latest, node, agent, level: level.to_owned(), text };
+        let line = LogLine { at: *latest, node, agent, task, level: level.to_owned(), text };
         let buffer = by_source.entry(self.source.clone()).or_default();
         *bytes += size(&line);
         buffer.bytes += size(&line);
@@ -139,7 +172,8 @@ mod tests {
     use super::*;
 
     fn query(namespace: &str, name: &str, limit: u32) -> LogQuery {
-        LogQuery { namespace: namespace.into(), name: name.into(), after: Time::ZERO, limit }
+        let namespace = namespace.to_owned();
+        LogQuery { namespace, name: name.into(), after: Time::ZERO, limit, task: None }
     }
 
     #[test]
@@ -157,6 +191,28 @@ mod tests {
         assert_eq!(text(query("other", "crier", 10)), "");
         let after = logs.read(&query("team", "crier", 10))[0].at;
         assert_eq!(text(LogQuery { after, ..query("team", "crier", 10) }), "bc");
+    }
+
+    #[test]
+    fn lines_of_a_task_come_from_all_agents_of_its_namespace() {
+        let logs = AgentLogs::default();
+        let own = Some(TaskId(1));
+        for (namespace, agent, task, text) in [
+            ("team", "second", own, "a"),
+            ("team", "first", Some(TaskId(2)), "b"),
+            ("team", "first", None, "c"),
+            ("team", "first", own, "d"),
+            ("other", "first", own, "e"),
+        ] {
+            logs.writer(namespace, agent, agent).write_for(task, Level::Info, text);
+        }
+
+        let text = |limit: u32| -> String {
+            let query = LogQuery { task: own, ..query("team", "", limit) };
+            logs.read(&query).into_iter().map(|line| line.text).collect()
+        };
+        assert_eq!(text(10), "ad");
+        assert_eq!(text(1), "d");
     }
 
     #[test]
