@@ -1,9 +1,11 @@
 //! Deployments from source, with stand-ins for the interpreter. Most answer with one letter, and the
 //! test reports for them, as release 0.1.0's library would. `tests/hosted` runs the real interpreters.
 
+mod layers;
+
 use quorate_client::CallRequest;
-use quorate_node::source::{Description, Source};
-use quorate_types::deployment::DeploymentName;
+use quorate_node::source::{Description, Source, WorkerOptions};
+use quorate_types::deployment::{DeploymentName, DeploymentSpec};
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::{Digest, Payload, TaskId, TaskSpec, TaskState};
 use serde_json::{Value, json};
@@ -21,12 +23,23 @@ struct Version {
 }
 
 fn version_of(cluster: &TestCluster, interpreter: &[u8], tag: char, handlers: &[&str]) -> Version {
+    version_with(cluster, interpreter, tag, handlers, WorkerOptions::default())
+}
+
+fn version_with(
+    cluster: &TestCluster,
+    interpreter: &[u8],
+    tag: char,
+    handlers: &[&str],
+    options: WorkerOptions,
+) -> Version {
     let capabilities: Vec<String> = handlers.iter().map(|name| (*name).to_owned()).collect();
     let description = Description {
         name: "app".to_owned(),
         entry: format!("{tag}.py"),
         pausing: capabilities.iter().cloned().collect(),
         capabilities,
+        options,
         ..Description::default()
     };
     let component = Source { interpreter, description, archive: &[0; 1024] }.encode();
@@ -242,4 +255,76 @@ async fn node_runs_the_core_for_a_guest_that_imports_it() {
     let journal = cluster.client.journal(task, Linearizable).await.expect("a journal");
     let step = journal.iter().find(|entry| entry.name == "pan").expect("the step");
     assert_eq!(step.value, Some(Payload::Inline("42".into())));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rollback_after_a_deploy_restores_the_previous_source_and_moves_its_runs() {
+    let cluster = TestCluster::of(1).await;
+    let [restored, withdrawn] = ['a', 'b'].map(|it| version(&cluster, it, &["flow"]));
+    deploy(&cluster, &restored);
+    deploy(&cluster, &withdrawn);
+    let run = begin(&cluster, &withdrawn).await;
+    run.suspend(&cluster).await;
+    await_kept(&cluster, &[]).await;
+
+    cluster.run("agent rollback app");
+    begin(&cluster, &restored).await;
+    assert_eq!(wake(&cluster, run.task).await.version, restored.name);
+    assert_eq!(call(&cluster, "flow").await, "a");
+}
+
+/// A worker whose source has a concurrency, a weight, a label and a swarm.
+fn version_with_options(cluster: &TestCluster, tag: char, concurrency: u32) -> Version {
+    let options = WorkerOptions {
+        concurrency: Some(concurrency),
+        weight: Some(3),
+        labels: [("model".to_owned(), tag.to_string())].into(),
+        swarms: [tag.to_string()].into(),
+    };
+    version_with(cluster, &guests::agent(&[], "(call $internal)"), tag, &["flow"], options)
+}
+
+async fn settings(cluster: &TestCluster) -> Value {
+    let view =
+        cluster.client.deployment(&DeploymentName::new("default", "app"), Linearizable).await;
+    let DeploymentSpec { slots, weight, labels, swarms, .. } = view.expect("deployed").spec;
+    json!([slots, weight, labels, swarms])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rollback_restores_the_options_of_the_source_and_keeps_the_flags() {
+    let cluster = TestCluster::of(1).await;
+    let restored = version_with_options(&cluster, 'a', 4);
+    let withdrawn = version_with_options(&cluster, 'b', 16);
+    cluster.run(&format!("agent deploy {}", restored.file));
+    cluster.run(&format!("agent deploy {} --weight 5", withdrawn.file));
+
+    cluster.run("agent rollback app");
+    assert_eq!(settings(&cluster).await, json!([4, 5, {"model": "a"}, ["a"]]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn setup_file_takes_the_options_of_a_source_and_an_export_changes_nothing() {
+    let cluster = TestCluster::of(1).await;
+    let worker = version_with_options(&cluster, 'a', 16).file;
+    let exported = cluster.path("out");
+
+    for (keys, expected) in [
+        ("", json!([16, 3, {"model": "a"}, ["a"]])),
+        (
+            "concurrency = 1\nlabels.tier = 'gold'\nswarms = ['own']",
+            json!([1, 3, {"model": "a", "tier": "gold"}, ["a", "own"]]),
+        ),
+        ("worker_options = false", json!([1, 1, {}, []])),
+    ] {
+        let text = format!("[[deployment]]\nname = 'app'\nplugin = '{worker}'\n{keys}\n");
+        let file = write_file(cluster.dir(), "setup.toml", text.as_bytes());
+        cluster.run(&format!("apply -f {file}"));
+        assert_eq!(settings(&cluster).await, expected);
+
+        cluster.run(&format!("export {} --force", exported.display()));
+        for file in [file, exported.join("setup.toml").display().to_string()] {
+            cluster.exits(&format!("apply -f {file}"), 0, &["nothing to change"]);
+        }
+    }
 }

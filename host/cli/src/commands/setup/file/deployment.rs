@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
 use quorate_node::preflight::check_deployment;
+use quorate_node::source::{Source, WorkerOptions};
 use quorate_types::deployment::{DeploymentName, DeploymentSpec, Mount, Replicas};
 use quorate_types::{CapabilitySet, Digest};
 use serde::{Deserialize, Serialize};
@@ -37,6 +38,8 @@ pub(super) struct DeploymentEntry {
     stream_output: Option<bool>,
     swarms: Option<BTreeSet<String>>,
     fresh: Option<bool>,
+    /// With `false`, the options in a worker's source are ignored.
+    worker_options: Option<bool>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     mounts: Vec<MountEntry>,
 }
@@ -46,6 +49,17 @@ struct MountEntry {
     from: String,
     path: String,
     writable: Option<bool>,
+}
+
+/// The options of the worker whose source a component holds.
+fn options_of(component: Option<&[u8]>) -> WorkerOptions {
+    let source = component.and_then(|component| Source::read(component).ok()?);
+    source.map(|source| source.description.options).unwrap_or_default()
+}
+
+/// A number to export, unless an entry without it would get the same.
+fn unless_implied(value: u32, default: u32, option: Option<u32>) -> Option<u32> {
+    unless(value, default).or_else(|| unless(value, option?))
 }
 
 impl DeploymentEntry {
@@ -82,7 +96,16 @@ impl DeploymentEntry {
 
         let id = DeploymentName::new(self.namespace.as_deref().unwrap_or(namespace), &self.name);
         check_deployment(&id, &spec)?;
-        let (digest, _name) = sources.component(&self.plugin)?;
+        let (digest, _name) = sources.component_for(&self.plugin, &spec)?;
+
+        if self.worker_options != Some(false) {
+            let options = options_of(sources.content(digest));
+            spec.slots = self.concurrency.or(options.concurrency).unwrap_or(spec.slots);
+            spec.weight = self.weight.or(options.weight).unwrap_or(spec.weight);
+            spec.labels = options.labels.into_iter().chain(spec.labels).collect();
+            spec.swarms.extend(options.swarms);
+            check_deployment(&id, &spec)?;
+        }
         Ok(Definition::Deployment(id, digest, Box::new(spec)))
     }
 
@@ -90,6 +113,7 @@ impl DeploymentEntry {
         id: DeploymentName,
         digest: Digest,
         spec: DeploymentSpec,
+        component: Option<&[u8]>,
         place: Place<'_>,
     ) -> anyhow::Result<Self> {
         let mut mounts = Vec::new();
@@ -99,14 +123,19 @@ impl DeploymentEntry {
             mounts.push(MountEntry { from, path, writable: unless_empty(mount.writable) });
         }
 
+        // An entry can add to the worker's labels and swarms, but cannot remove one.
+        let options = options_of(component);
+        let has_options = options.swarms.is_subset(&spec.swarms)
+            && options.labels.keys().all(|name| spec.labels.contains_key(name));
+
         let default = DeploymentSpec::default();
         Ok(Self {
             plugin: place(Artifact::Component, &id.name, digest)?,
             name: id.name,
             namespace: Some(id.namespace),
             replicas: Some(spec.replicas),
-            concurrency: unless(spec.slots, default.slots),
-            weight: unless(spec.weight, default.weight),
+            concurrency: unless_implied(spec.slots, default.slots, options.concurrency),
+            weight: unless_implied(spec.weight, default.weight, options.weight),
             capabilities: spec.capabilities,
             grants: spec.grants,
             standby_for: spec.standby_for,
@@ -123,6 +152,7 @@ impl DeploymentEntry {
             stream_output: unless_empty(spec.stream_output),
             swarms: unless_empty(spec.swarms),
             fresh: unless_empty(spec.fresh),
+            worker_options: unless(has_options, true),
             mounts,
         })
     }

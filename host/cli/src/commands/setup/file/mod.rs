@@ -235,7 +235,8 @@ pub(super) fn keys_of(
     match definition.clone() {
         Definition::Publisher(publisher) => Serialize::serialize(&publisher, output),
         Definition::Deployment(id, digest, spec) => {
-            DeploymentEntry::of(id, digest, *spec, place)?.serialize(output)
+            let component = blobs.get(&digest).map(|it| &it[..]);
+            DeploymentEntry::of(id, digest, *spec, component, place)?.serialize(output)
         }
         Definition::Policy(slot, policy) => {
             let component = blobs.get(&policy.digest).map(|it| &it[..]);

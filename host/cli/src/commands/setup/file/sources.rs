@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use quorate_node::{archive, builtin};
+use quorate_types::deployment::DeploymentSpec;
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::plugin::Release;
 use quorate_types::suggest::closest_match;
@@ -14,6 +15,8 @@ use crate::args::value::expand_home;
 use crate::commands::setup::Blobs;
 use crate::commands::setup::builtins::Builtins;
 use crate::input;
+use crate::plugin::parts::Parts;
+use crate::plugin::source::{Worker, is_source};
 use crate::plugin::{self, PluginRef};
 
 pub(super) struct Sources<'a> {
@@ -40,14 +43,30 @@ impl<'a> Sources<'a> {
 
     /// Resolves the key `plugin` to a component and its default name.
     pub(super) fn component(&mut self, plugin: &str) -> anyhow::Result<(Digest, String)> {
+        self.component_for(plugin, &DeploymentSpec::default())
+    }
+
+    /// Like [`Self::component`]. A worker's source is loaded with the settings of its deployment.
+    pub(super) fn component_for(
+        &mut self,
+        plugin: &str,
+        spec: &DeploymentSpec,
+    ) -> anyhow::Result<(Digest, String)> {
         if let Some(component) = self.builtins.component(plugin) {
             return Ok((self.keep(component), plugin.to_owned()));
         }
 
         let path = self.path(plugin)?;
         if path.exists() || plugin.contains('/') || plugin.ends_with(".wasm") {
-            let digest = self.keep(plugin::read_for_upload(&path)?.into());
-            return Ok((digest, stem(plugin)));
+            let parts = if is_source(&path) {
+                Worker::new(&path, None).with_settings(spec).build()?
+            } else {
+                Parts::split(plugin::read_for_upload(&path)?.into())?
+            };
+            for (digest, layer) in parts.layers()? {
+                self.blobs.entry(digest).or_insert(layer);
+            }
+            return Ok((self.keep(parts.main), stem(plugin)));
         }
 
         let Ok(PluginRef { name, version }) = plugin.parse() else {
@@ -61,6 +80,11 @@ impl<'a> Sources<'a> {
         let release = releases.iter().find(|it| it.name == name && it.version == version);
         let absent = || format!("the cluster does not store `{plugin}`; see: quorate plugin ls");
         Ok((release.with_context(absent)?.digest, name))
+    }
+
+    /// The bytes of a component that was read here. A stored plugin is not read.
+    pub(super) fn content(&self, digest: Digest) -> Option<&[u8]> {
+        self.blobs.get(&digest).map(|content| &content[..])
     }
 
     /// Packs a folder, or reads a tar archive.
