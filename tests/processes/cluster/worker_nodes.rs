@@ -297,5 +297,5 @@ async fn dev_starts_workers_and_finds_them_again() {
     }
     let has_cache = |folder| dir.path().join("data").join(folder).join("compiled").exists();
     let caches = [".", "node-1/data", "node-2/data", "node-3/data"].map(has_cache);
-    assert_eq!(caches, [true, false, false, false], "the nodes share one compile cache");
+    assert_eq!(caches, [false; 4], "the nodes share the user's compile cache");
 }

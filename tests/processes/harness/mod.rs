@@ -214,6 +214,8 @@ impl Program {
         let errors = File::options().create(true).append(true).open(&log).expect("writable");
         let child = Command::new(program)
             .args(arguments)
+            // `quorate dev` must not use the compile cache of whoever runs the tests.
+            .env("XDG_CACHE_HOME", env!("CARGO_TARGET_TMPDIR"))
             .envs(variables.iter().copied())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())

@@ -2,6 +2,7 @@
 
 mod address_space;
 mod churn;
+mod dev_cache;
 mod lifecycle;
 mod operating;
 mod resources;

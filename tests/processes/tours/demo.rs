@@ -34,6 +34,7 @@ fn demo(program: &str, faults: &[&str], options: &[&str]) -> Output {
         .args(faults)
         .args(["demo", "--headless", "-o", "json"])
         .env("QUORATE_LOG", "warn")
+        .env("XDG_CACHE_HOME", env!("CARGO_TARGET_TMPDIR"))
         .args(options)
         .arg("--corpus")
         .arg(dir.path())

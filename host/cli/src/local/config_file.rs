@@ -5,8 +5,12 @@ use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::ensure;
+use quorate_node::CompileCache;
 
 use super::{LocalAgent, LocalClusterSpec, MemberPlan, council};
+
+/// The compile cache in the cluster's directory, relative to a node's config file.
+const CLUSTER_CACHE: &str = "../compiled";
 
 /// `node_keys` are further lines for the `[node]` table.
 pub(super) fn config_text(
@@ -47,15 +51,31 @@ fn agent_section(LocalAgent { name, plugin, slots, http, swarms }: &LocalAgent) 
     )
 }
 
-/// Points a node at the cluster's compile cache, unless its config file names a cache already.
+/// Points a node at a shared compile cache, unless its config file names a cache already.
 pub(super) fn share_compile_cache(file: &Path) -> anyhow::Result<()> {
     let plugins = quorate_node::NodeConfig::read(file)?.plugins;
     if plugins.cache_dir.is_none() {
         let line = format!("\nunsigned = {}\n", plugins.unsigned);
-        let shared = format!("{line}cache_dir = \"../compiled\"\n");
+        let dir =
+            toml::Value::from(usable_user_cache().unwrap_or_else(|| CLUSTER_CACHE.to_owned()));
+        let shared = format!("{line}cache_dir = {dir}\n");
         fs::write(file, fs::read_to_string(file)?.replacen(&line, &shared, 1))?;
     }
     Ok(())
+}
+
+/// The user's compile cache, which outlives a temporary cluster.
+fn usable_user_cache() -> Option<String> {
+    // The variable overrides the config file, so the nodes would not use this cache.
+    if std::env::var_os("QUORATE_PLUGINS_CACHE_DIR").is_some() {
+        return None;
+    }
+
+    let dir = crate::plugin::compile_cache()?;
+    CompileCache::open(&dir).ok()?;
+    // A read-only cache opens too.
+    tempfile::tempfile_in(&dir).ok()?;
+    dir.into_os_string().into_string().ok()
 }
 
 /// Appends the agents that a config file lacks. Existing entries may have been edited, so they are

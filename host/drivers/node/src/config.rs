@@ -255,6 +255,9 @@ pub struct PluginsSection {
     /// as under `[[agent]]`. The node refuses a deployment that names another host.
     #[serde(deserialize_with = "values::list")]
     pub http: Vec<String>,
+    /// Whether a deployment may name hosts that are not in `http`. It still reaches only those that
+    /// it names. This is meant for tests, whose mock servers start after the node.
+    pub http_any_host: bool,
     /// A forward proxy for all agents' HTTP requests, as `http://[USER:PASSWORD@]HOST:PORT`. HTTPS
     /// is tunnelled, and the allowlists still apply. Variables such as `HTTPS_PROXY` are ignored.
     pub http_proxy: Option<String>,
@@ -267,7 +270,8 @@ pub struct PluginsSection {
     /// Whether to keep routing decisions ten minutes for `quorate policy explain` and `replay`.
     pub record: bool,
     /// The directory for compiled plugins, with mode 0700. Nodes that run as one user on one
-    /// machine may share it, and then compile each plugin once, as those of `quorate dev` do.
+    /// machine may share it, and then compile each plugin once. Those of `quorate dev` share
+    /// `~/.cache/quorate/compiled`.
     /// Default: `compiled` in the data directory.
     pub cache_dir: Option<PathBuf>,
     /// The number of threads that run agents. `0` means one per processor.
@@ -275,7 +279,8 @@ pub struct PluginsSection {
     /// The memory limit of all agents on the node together, at least 256 MiB.
     #[serde(rename = "memory_mib", deserialize_with = "values::mib_as_bytes")]
     pub memory_bytes: usize,
-    /// The disk space for all agents' [mounts and written files](docs/guides/programs.md) together.
+    /// The disk space for all agents' [mounts and written files](docs/guides/programs.md), and the unpacked packages of
+    /// hosted workers, together.
     #[serde(rename = "files_mib", deserialize_with = "values::mib_as_bytes")]
     pub files_bytes: usize,
 }
@@ -284,6 +289,7 @@ impl Default for PluginsSection {
     fn default() -> Self {
         Self {
             http: Vec::new(),
+            http_any_host: false,
             http_proxy: None,
             no_proxy: Vec::new(),
             unsigned: false,

@@ -59,11 +59,11 @@ pub use quorate_http_egress::{HttpEgress, Proxy};
 pub use quorate_runtime::AdmissionError;
 pub use quorate_storage::BackupError;
 pub use quorate_wasm::{
-    Class, CompilerCommand, ComponentInfo, Grant, Grants, PolicyHost, PolicyLimits, WitWorld, Work,
+    Class, CompileCache, CompilerCommand, ComponentInfo, Grant, Grants, PolicyHost, PolicyLimits, WitWorld, Work,
     WorkKind,
     builtin::{self, World, testing},
     componentize, conformance, declare_load_only, default_on_error,
-    files::archive,
+    files::{archive, packages},
     run_compile_subprocess, source,
 };
 pub use rotation::{ApplyCredentials, RetiredSecrets};

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use etcetera::base_strategy::{BaseStrategy as _, Xdg};
 use parking_lot::Mutex;
 use quorate_node::conformance::{LocalRun, run_agent};
 use quorate_node::{Grants, HttpEgress, LocalMachine, Proxy, Work, WorkKind, program_name};
@@ -54,14 +53,13 @@ pub(super) fn run(args: &RunArgs, output: Output) -> anyhow::Result<()> {
     let name = program_name(&component, &args.component);
     let mut spec = DeploymentSpec::default();
     let archives = instance::apply(&args.instance, &mut spec)?;
-    let cache_dir = Xdg::new().ok().map(|folders| folders.cache_dir().join("quorate/compiled"));
     let run = LocalRun {
         component: &component,
         name: &name,
         grants,
         spec: &spec,
         archives,
-        cache_dir,
+        cache_dir: crate::plugin::compile_cache(),
         session: args.session.as_deref(),
     };
 
