@@ -12,9 +12,13 @@ from typing import TypeVar
 T = TypeVar("T")
 
 MAGIC = b"\0asm\x01\0\0\0"
+END = 0x0B
+I32_ADD = 0x6A
 
 _VALUE_TYPES = {0x7F: "i32", 0x7E: "i64", 0x7D: "f32", 0x7C: "f64", 0x7B: "v128"}
 _DYLINK = "dylink.0"
+# Its subsections.
+_SIZES = 1
 _NEEDED = 2
 
 
@@ -26,8 +30,11 @@ class Section(enum.IntEnum):
     CUSTOM = 0
     TYPE = 1
     IMPORT = 2
+    FUNCTION = 3
     EXPORT = 7
+    ELEMENT = 9
     CODE = 10
+    DATA = 11
     TAG = 13
 
 
@@ -76,6 +83,12 @@ class Reader:
             shift += 7
         return value | byte << shift
 
+    def signed(self) -> int:
+        start = self.position
+        value = self.number()
+        bits = 7 * (self.position - start)
+        return value - (1 << bits) if value >> (bits - 1) else value
+
     def sized(self) -> bytes:
         return self.take(self.number())
 
@@ -111,8 +124,8 @@ def _joined(sections: list[tuple[int, bytes]]) -> bytes:
 class Module:
     """A shared library. `encode` writes the public fields as they are by then, and no tags."""
 
-    def __init__(self, data: bytes) -> None:
-        self._sections = Reader(data, len(MAGIC)).sections()
+    def __init__(self, binary: bytes) -> None:
+        self._sections = Reader(binary, len(MAGIC)).sections()
         contents = dict(self._sections)
 
         def items(section: Section, item: Callable[[Reader], T]) -> list[T]:
@@ -121,28 +134,53 @@ class Module:
         link_info = Reader(self._sections[0][1])
         if self._sections[0][0] != Section.CUSTOM or link_info.name() != _DYLINK:
             raise Unsupported("it is not a shared library")
-        self._link_info = [part for part in link_info.sections() if part[0] != _NEEDED]
+        self._link_info = dict(link_info.sections())
 
-        self._types = items(Section.TYPE, _read_type)
+        self.types = items(Section.TYPE, _read_type)
         self.imports = items(Section.IMPORT, _read_import)
         self.exports = items(Section.EXPORT, _read_export)
+        # The type and the body of each function that it defines.
+        self.functions = items(Section.FUNCTION, Reader.number)
         self.bodies = items(Section.CODE, Reader.sized)
         self.needed: list[str] = []
 
+        # The linker gives a library at most one segment of each kind.
+        segments = items(Section.ELEMENT, lambda it: (_read_offset(it), it.vector(Reader.number)))
+        data = items(Section.DATA, lambda it: (_read_offset(it), it.sized()))
+        if len(segments) > 1:
+            raise Unsupported("it has several tables")
+        # The functions that it has pointers to.
+        self._table_offset, self.table = segments[0] if segments else (b"", [])
+        self._table_length = len(self.table)
+        self.data = data[0][1] if len(data) == 1 else b""
+
+    def imported(self, kind: Kind) -> list[Import]:
+        """These come first among the indexes of their kind."""
+        return [one for one in self.imports if one.kind is kind]
+
     def signature(self, imported: Import) -> str:
         """The type of a function in the text format. One that is only pointed to has none."""
-        is_function = imported.kind is Kind.FUNCTION
-        return self._types[Reader(imported.description).number()] if is_function else ""
+        if imported.kind is not Kind.FUNCTION:
+            return ""
+
+        parameters, results = (
+            " ".join(_VALUE_TYPES.get(code, "externref") for code in codes)
+            for codes in self.types[Reader(imported.description).number()]
+        )
+        return f"(param {parameters}) (result {results})"
 
     def encode(self) -> bytes:
-        needed = (_NEEDED, vector([sized(name.encode()) for name in self.needed]))
-        link_info = sized(_DYLINK.encode()) + _joined([*self._link_info, needed])
-
         imports = [_encode_import(one) for one in self.imports if one.kind is not Kind.TAG]
         exports = [_encode_export(one) for one in self.exports if one.kind is not Kind.TAG]
+        table = self._table_offset + vector([number(function) for function in self.table])
         changed: dict[int, bytes] = {
+            Section.TYPE: vector(
+                [b"\x60" + sized(one) + sized(other) for one, other in self.types]
+            ),
             Section.IMPORT: vector(imports),
+            Section.FUNCTION: vector([number(kind) for kind in self.functions]),
             Section.EXPORT: vector(exports),
+            Section.ELEMENT: vector([table] if self._table_offset else []),
             Section.CODE: vector([sized(body) for body in self.bodies]),
         }
         kept = [
@@ -150,15 +188,38 @@ class Module:
             for kind, content in self._sections
             if kind not in (Section.CUSTOM, Section.TAG)
         ]
-        return MAGIC + _joined([(Section.CUSTOM, link_info), *kept])
+        return MAGIC + _joined([(Section.CUSTOM, self._encode_link_info()), *kept])
+
+    def _encode_link_info(self) -> bytes:
+        # The size and the alignment of its memory, and then those of its table.
+        reader = Reader(self._link_info[_SIZES])
+        sizes = [reader.number() for _ in range(4)]
+        sizes[2] += len(self.table) - self._table_length
+
+        parts = self._link_info | {
+            _SIZES: b"".join(map(number, sizes)),
+            _NEEDED: vector([sized(name.encode()) for name in self.needed]),
+        }
+        return sized(_DYLINK.encode()) + _joined(sorted(parts.items()))
 
 
-def _read_type(reader: Reader) -> str:
-    def values() -> str:
-        return " ".join(_VALUE_TYPES.get(code, "externref") for code in reader.sized())
-
+def _read_type(reader: Reader) -> tuple[bytes, bytes]:
+    """Returns the parameters and the results."""
     reader.byte()
-    return f"(param {values()}) (result {values()})"
+    return reader.sized(), reader.sized()
+
+
+def _read_offset(reader: Reader) -> bytes:
+    """Returns the head of a segment as it is. A passive one has no offset."""
+    start = reader.position
+    mode = reader.number()
+    if mode > 1:
+        raise Unsupported("it has several tables or memories")
+
+    while mode == 0 and (opcode := reader.byte()) != END:
+        if opcode != I32_ADD:
+            reader.number()
+    return reader.data[start : reader.position]
 
 
 def _read_import(reader: Reader) -> Import:

@@ -18,7 +18,7 @@ from quorate_sandbox.places import LINKED, NATIVE_SUFFIX, RUN_OUTSIDE
 
 from ..cache import filled, tool
 from ..problems import Problem
-from . import exceptions
+from . import exceptions, methods
 from .binary import Import, Kind, Module, Unsupported
 
 _PREFIX = "quorate:"
@@ -67,7 +67,7 @@ class Linker:
     def __init__(self, cache: Path, libraries: list[Library]) -> None:
         self._cache = cache
         self._packages = {one.name: one.package for one in libraries}
-        self._modules = {one.name: _without_exceptions(one) for one in libraries}
+        self._modules = {one.name: _read(one) for one in libraries}
         self._adapted = set(re.findall(rf'"{_PREFIX}(\w+)"', _ADAPTERS.read_text()))
         # The signature of each stub, by the name that it replaces.
         self._stubs: dict[str, str] = {}
@@ -167,10 +167,11 @@ class Linker:
         _run_zig(zig, "wasm-ld", *options, "--gc-sections", built / "routines.o", "-o", library)
 
 
-def _without_exceptions(library: Library) -> Module:
+def _read(library: Library) -> Module:
     try:
         module = Module(library.file.read_bytes())
         module.bodies = [exceptions.strip(body) for body in module.bodies]
+        methods.fit_signatures(module)
     except Unsupported as reason:
         raise Problem(_refusal(library.package, library.name, str(reason))) from None
     return module
