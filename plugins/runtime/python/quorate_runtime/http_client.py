@@ -190,8 +190,9 @@ def adapt_urllib3(urllib3: Any) -> None:
         self.is_verified = is_https
 
     connection.HTTPConnection.connect = connection.HTTPSConnection.connect = connect
-    # Versions 2 and 1 ask here whether the server has closed an idle connection.
-    for module in (connection, urllib3.util.connection):
+    # Versions 2 and 1 ask here whether the server has closed an idle connection, and botocore
+    # whether it has sent `100 Continue`.
+    for module in (connection, urllib3.util.connection, urllib3.util):
         module.wait_for_read = lambda _socket, timeout: False
 
 

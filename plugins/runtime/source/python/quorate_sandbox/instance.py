@@ -20,6 +20,7 @@ class Instance:
     def __init__(self, worker: Declaration) -> None:
         self.capabilities = list(worker.handlers)
         self._core = Core(worker.handlers)
+        self._busy_time = scheduler.poller.busy_time()
 
     @classmethod
     def start(cls) -> Self:
@@ -37,6 +38,7 @@ class Instance:
     def serve(self) -> None:
         """Runs jobs until the core has none."""
         scheduler.poller.core = self._core
+        scheduler.poller.set_busy_time(self._busy_time)
         try:
             self._core.pump()
             scheduler.run_until(self._core.is_idle)
@@ -47,6 +49,7 @@ class Instance:
             _tidy_up()
             # A client's cancelled requests must be closed before the node assigns other work.
             scheduler.run_until(lambda: not scheduler.network.has_ready)
+            self._busy_time = scheduler.poller.busy_time()
 
 
 def _tidy_up() -> None:

@@ -39,6 +39,15 @@ class Poller:
         self.core: Core | None = None
         self.polled_at = -math.inf
         self._interval = _INTERVAL
+        # The instance's start, plus the seconds that it has waited since.
+        self._busy_since = 0.0
+
+    def busy_time(self) -> float:
+        """Stands for the processor time. The C library counts that from the interpreter's build."""
+        return time.monotonic() - self._busy_since
+
+    def set_busy_time(self, seconds: float) -> None:
+        self._busy_since = time.monotonic() - seconds
 
     def is_due(self, now: float) -> bool:
         return now >= self.polled_at + self._interval
@@ -73,7 +82,9 @@ class Poller:
 
         with ExitStack() as stack:
             pollables = [stack.enter_context(source.subscribe()) for source in sources]
+            busy_time = self.busy_time()
             ready = ready_among(pollables + [watch.pollable for watch in watches], timeout)
+            self.set_busy_time(busy_time)
 
         for index in ready:
             if index < len(blocked):

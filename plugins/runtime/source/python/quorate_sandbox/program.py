@@ -100,6 +100,7 @@ def _prepare_process() -> None:
     # `Path.home` would otherwise ask `pwd`.
     os.environ.setdefault("HOME", "/nonexistent")
     vars(logging)["_startTime"] = time.time_ns()
+    scheduler.poller.set_busy_time(0)
     _background.adopt(scheduler.network)
 
     os.chdir(APP)

@@ -20,6 +20,8 @@ _PRELOADED = """
 _ADAPTERS = {
     "anyio._backends._asyncio": "quorate_sandbox.threads.adapt_anyio",
     "dateutil.tz.tz": "quorate_sandbox.timezones.adapt_dateutil",
+    "numpy._core._ufunc_config": "quorate_sandbox.floating_point.adapt_error_state",
+    "numpy.linalg._linalg": "quorate_sandbox.floating_point.adapt_linalg",
 }
 
 

@@ -41,6 +41,8 @@ def install() -> None:
 
     # Like a built-in function, this does not become a method when a class refers to it.
     _replace(time, sleep=staticmethod(_sleep))
+    _replace(time, process_time=staticmethod(scheduler.poller.busy_time))
+    _replace(time, process_time_ns=staticmethod(lambda: int(time.process_time() * 1e9)))
     # The blocking HTTP clients wait in this function.
     _replace(event_loop, poll=_await_response)
     _replace(SharedLoop, run_in_executor=_run_in_executor)
@@ -59,7 +61,13 @@ def adapt_anyio(backend: Any) -> None:
 
     def run_until_idle(thread: Any) -> None:
         get = thread.queue.get
-        thread.queue.get = lambda **_options: get() if thread.queue.qsize() else None
+
+        def next_item(**_options: object) -> Any:
+            if thread.queue.empty():
+                thread.queue.put_nowait(None)
+            return get()
+
+        thread.queue.get = next_item
         # This keeps older versions from using the thread again.
         thread.stopping = True
         run(thread)

@@ -4,11 +4,12 @@ The folder `TOOL` has request.json, with the `job` and its `arguments`, and gets
 """
 
 import json
-import py_compile
+import marshal
 import sys
 import warnings
 from collections.abc import Callable
 from contextlib import suppress
+from importlib.util import MAGIC_NUMBER, cache_from_source, source_hash
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,8 @@ from . import syntax, trial
 from .places import PACKAGES, TOOL
 
 REQUEST = f"{TOOL}/request.json"
+# PEP 552: the flags of bytecode that is loaded without a look at its source.
+_UNCHECKED_HASH = (1).to_bytes(4, "little")
 
 
 def run() -> None:
@@ -40,16 +43,19 @@ def _compile(folders: dict[str, str]) -> None:
     for source, target in folders.items():
         for file in sorted(Path(source).rglob("*.py")):
             name = file.relative_to(source)
-            if "tests" in name.parts:
+            if "tests" in name.parts or not (bytecode := _bytecode(file, f"{PACKAGES}/{name}")):
                 continue
 
-            compiled = f"{name.stem}.{sys.implementation.cache_tag}.pyc"
-            # A package may have templates, or files for other versions of Python.
-            with suppress(py_compile.PyCompileError):
-                py_compile.compile(
-                    str(file),
-                    str(Path(target, name.parent, "__pycache__", compiled)),
-                    f"{PACKAGES}/{name}",
-                    doraise=True,
-                    invalidation_mode=py_compile.PycInvalidationMode.UNCHECKED_HASH,
-                )
+            compiled = Path(cache_from_source(Path(target, name)))
+            compiled.parent.mkdir(parents=True, exist_ok=True)
+            compiled.write_bytes(bytecode)
+
+
+def _bytecode(file: Path, path: str) -> bytes | None:
+    """`py_compile` fails on large files here, because WASI writes them in parts."""
+    # A package may have templates, or files for other versions of Python.
+    with suppress(SyntaxError, ValueError, RecursionError, OSError):
+        source = file.read_bytes()
+        code = compile(source, path, "exec", dont_inherit=True)
+        return MAGIC_NUMBER + _UNCHECKED_HASH + source_hash(source) + marshal.dumps(code)
+    return None

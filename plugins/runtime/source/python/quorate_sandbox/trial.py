@@ -79,6 +79,7 @@ class _Lookups:
 
         sys.addaudithook(self._on_event)
         sys.meta_path.append(self)
+        sys.path_hooks.append(self._on_missing_folder)
         self._standard_stat = os.stat
         vars(os)["stat"] = self._stat
 
@@ -91,6 +92,10 @@ class _Lookups:
     ) -> None:
         for folder in sys.path if path is None else path:
             self._record(self._wanted, os.path.join(folder, name.rpartition(".")[2]))
+
+    def _on_missing_folder(self, path: str) -> NoReturn:
+        self._record(self._listed, path)
+        raise ImportError("no such folder", path=path)
 
     def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         if event == "open":
