@@ -16,6 +16,9 @@ export const SNAPSHOT_MODULES = namesIn(path.join(INTERPRETER, "node"));
 /** Those that go into the packages' layer. */
 export const LAYER_MODULES = namesIn(path.join(INTERPRETER, "modules/node"));
 
+// The modules that a module asks the loader for only when it needs them.
+const LOADED_LAZILY = { "node:crypto": ["crypto/asymmetric", "crypto/subtle"] };
+
 let digest;
 
 /** Changes whenever any module's script does. */
@@ -77,7 +80,7 @@ export async function scriptsFor(names) {
 
     const { text, imports } = await moduleOf(name);
     scripts[name] = text;
-    for (const imported of imports) wanted.add(imported);
+    for (const imported of [...imports, ...(LOADED_LAZILY[name] ?? [])]) wanted.add(imported);
   }
   return scripts;
 }

@@ -1,0 +1,1 @@
+export { decode, default, encode, toASCII, toUnicode, ucs2 } from "unenv/node/punycode";

@@ -1,0 +1,1 @@
+export { decode, default, encode, escape, parse, stringify, unescape } from "unenv/node/querystring";
