@@ -19,6 +19,10 @@ const USUAL_LOCALES = "ar de en en-AU en-CA en-GB en-IN es fr hi it ja ko nl pl 
 const WITH_REGION = /["'`]([a-z]{2,3}(?:-[A-Z][a-z]{3})?-(?:[A-Z]{2}|\d{3}))(?:-u-[\w-]+)?["'`]/g;
 const AS_ARGUMENT = /(?:\btoLocale\w+|\bIntl\.\w+|\bsetLocale|\blocaleCompare\([^()]*),?\(?\s*["'`]([a-z]{2,3})["'`]/g;
 const FORMATJS_CLASSES = ["DisplayNames", "ListFormat", "NumberFormat", "PluralRules", "RelativeTimeFormat"];
+const EXTRACTORS = [
+  ...["collation", "dates", "extract", "zones"].map((name) => `packaging/intl/${name}.mjs`),
+  ...["date-options", "weights"].map((name) => `modules/intl/${name}.js`),
+];
 
 // Locales with the same key have the same data, such as de and de-DE.
 const keyOf = (tag) => new Intl.Locale(tag).minimize().baseName;
@@ -73,7 +77,7 @@ function* takeEach(queue) {
 /** Returns each file's content by its name. */
 export async function intlData(keys) {
   console.error("collecting the data of locales and time zones (first use only)");
-  const digest = digestOfOwn(...["collation", "dates", "extract", "zones"].map((name) => `packaging/intl/${name}.mjs`));
+  const digest = digestOfOwn(...EXTRACTORS);
   const [zones] = await extract(["zones"], digest);
   const locales = await extract(keys, digest, zones);
 
