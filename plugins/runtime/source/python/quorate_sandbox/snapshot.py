@@ -29,13 +29,14 @@ def adapt() -> None:
     """Comes before most imports, because modules keep the locks and functions that they find."""
     hooks.install(_ADAPTERS)
 
-    from . import keys, library, missing, native, threads, timezones, transport
+    from . import keys, library, missing, native, nesting, threads, timezones, transport
 
     threads.install()
     timezones.install()
     keys.install()
     missing.install()
     native.install()
+    nesting.install()
     library.load(transport.send)
 
 
