@@ -46,6 +46,9 @@ const READY_INTERVAL: Duration = Duration::from_millis(10);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// The reason why a node of a local cluster stops. All its peers stop too, so it does not drain.
 const PARENT_EXITED: &str = "parent process exited";
+/// The tables and keys that the environment may set for all nodes of a local cluster alike.
+const COMMON_SETTINGS: [(&str, &str); 3] =
+    [("api", "allowed_origins"), ("plugins", "cache_dir"), ("plugins", "http_any_host")];
 
 /// A node's id and URL, printed once it accepts requests or its config has passed the check.
 #[derive(Serialize)]
@@ -78,8 +81,7 @@ pub(crate) fn run(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow
         let mut overrides = environment_overrides();
         if args.tied {
             // The nodes of `quorate dev` share one environment, but need different settings.
-            // A page's origin is the exception, because every node must allow it.
-            overrides.retain(|it| it.table == "api" && it.key == "allowed_origins");
+            overrides.retain(|it| COMMON_SETTINGS.contains(&(it.table, it.key)));
         }
 
         let mut config = NodeConfig::read_with(&args.file, &overrides)?;
