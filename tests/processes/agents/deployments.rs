@@ -329,7 +329,7 @@ async fn operator_of_a_namespace_rolls_back_only_its_own_deploy() {
     assert_eq!(["a", "b"].map(answer), [Some('1'), Some('2')]);
 
     env.exits("agent rollback mine -n a", 4, &["has no previous version"]);
-    env.exits("agent rollback nobody -n a", 3, &["no deployment or plugin `nobody`"]);
+    env.exits("agent rollback nobody", 3, &["no deployment or plugin `nobody`"]);
     env.exits("audit ls", 0, &["roll back agent"]);
 }
 

@@ -20,10 +20,15 @@ impl Session<'_> {
         }
 
         let own = self.deployments_to_roll_back(name).await?;
-        if self.global.given_namespace().is_none() && self.undoes_apply(name, &own).await? {
-            let next = "pass -n NAME to roll back one namespace, or --all-namespaces";
-            self.check_is_only_in_default(name, next).await?;
-            return self.roll_back_slot(name).await;
+        if self.global.given_namespace().is_none() {
+            let undoes_apply = self.undoes_apply(name, &own).await?;
+            if undoes_apply || own.is_empty() {
+                let next = "pass -n NAME to roll back one namespace, or --all-namespaces";
+                self.check_is_only_in_default(name, next).await?;
+            }
+            if undoes_apply {
+                return self.roll_back_slot(name).await;
+            }
         }
 
         if own.is_empty() {
@@ -49,12 +54,8 @@ impl Session<'_> {
     /// Whether the last change went through the plugin's slot, which also upgrades the agents of
     /// config files.
     async fn undoes_apply(&self, plugin: &str, own: &[DeploymentView]) -> anyhow::Result<bool> {
-        if own.is_empty() {
-            return Ok(true);
-        }
-
-        let slot = self.find_slot(&agent_slot(plugin)).await?;
-        Ok(slot.is_some_and(|slot| own.iter().any(|it| it.digest == slot.digest)))
+        let Some(slot) = self.find_slot(&agent_slot(plugin)).await? else { return Ok(false) };
+        Ok(own.is_empty() || own.iter().any(|it| it.digest == slot.digest))
     }
 
     async fn roll_back_slot(&self, plugin: &str) -> anyhow::Result<()> {
