@@ -90,7 +90,9 @@ class Sandbox:
 
     def _submit(self, text: str) -> Outcome:
         limits = ["--attempts=1", f"--deadline={CASE_SECONDS}s"]
-        done = self._command("task", "submit", "-c", "observe", "--input", text, "--wait", *limits)
+        done = self._command("task", "submit", "-c", "observe", "--input", text, *limits)
+        if done.returncode == 0:
+            done = self._command("task", "output", done.stdout.strip())
         if done.returncode:
             return Failure("task", done.stderr.strip())
 
