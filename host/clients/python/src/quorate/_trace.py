@@ -5,23 +5,35 @@ import secrets
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
-
-try:
-    from opentelemetry import trace
-    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
-
-    _HAS_OPENTELEMETRY = True
-except ImportError:
-    _HAS_OPENTELEMETRY = False
+from functools import cache
+from importlib import import_module
+from typing import Any, NamedTuple
 
 _current: ContextVar[str | None] = ContextVar("quorate_traceparent", default=None)
+
+
+class _OpenTelemetry(NamedTuple):
+    trace: Any
+    propagator: Any
+
+
+@cache
+def _opentelemetry() -> _OpenTelemetry | None:
+    """Looks on first use, because the sandbox imports this module before it has any packages."""
+    try:
+        context = import_module("opentelemetry.trace.propagation.tracecontext")
+    except ImportError:
+        return None
+    return _OpenTelemetry(
+        import_module("opentelemetry.trace"), context.TraceContextTextMapPropagator()
+    )
 
 
 def current() -> str | None:
     """The `traceparent` header for a request that is sent now."""
     carrier: dict[str, str] = {}
-    if _HAS_OPENTELEMETRY:
-        TraceContextTextMapPropagator().inject(carrier)
+    if found := _opentelemetry():
+        found.propagator.inject(carrier)
     return carrier.get("traceparent") or _current.get()
 
 
@@ -59,15 +71,18 @@ def use_traceparent(traceparent: str | None) -> Iterator[None]:
 
 
 def handler_span(name: str, traceparent: str | None, is_task: bool) -> AbstractContextManager[None]:
-    if _HAS_OPENTELEMETRY:
-        return _recorded_span(name, traceparent, is_task)
+    if found := _opentelemetry():
+        return _recorded_span(found, name, traceparent, is_task)
     return use_traceparent(traceparent)
 
 
 @contextmanager
-def _recorded_span(name: str, traceparent: str | None, is_task: bool) -> Iterator[None]:
+def _recorded_span(
+    found: _OpenTelemetry, name: str, traceparent: str | None, is_task: bool
+) -> Iterator[None]:
+    trace = found.trace
     with use_traceparent(traceparent):
-        parent = TraceContextTextMapPropagator().extract({"traceparent": traceparent or ""})
+        parent = found.propagator.extract({"traceparent": traceparent or ""})
         kind = trace.SpanKind.CONSUMER if is_task else trace.SpanKind.SERVER
         tracer = trace.get_tracer("quorate")
         with tracer.start_as_current_span(name, parent, kind):
@@ -76,5 +91,6 @@ def _recorded_span(name: str, traceparent: str | None, is_task: bool) -> Iterato
 
 def flush() -> None:
     """Exports the finished spans of a process that is about to exit without running `atexit`."""
-    if _HAS_OPENTELEMETRY and (force := getattr(trace.get_tracer_provider(), "force_flush", None)):
+    found = _opentelemetry()
+    if found and (force := getattr(found.trace.get_tracer_provider(), "force_flush", None)):
         force(2000)
