@@ -30,6 +30,9 @@ class Leash(Protocol):
 
     def is_left_behind(self) -> bool: ...
 
+    def postpone(self, seconds: float) -> None:
+        """Takes time for which the thread could not run off its timeout."""
+
 
 class Platform:
     """The system's threads. The sandbox has a subclass."""

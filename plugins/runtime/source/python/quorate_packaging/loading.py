@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-from quorate_sandbox.places import APP, PACKAGES
+from quorate_sandbox.places import APP, LAYER
 
 from . import ignored
 from .interpreter import Interpreter
@@ -39,7 +39,7 @@ def describe(
         }
         with tempfile.TemporaryDirectory() as app, tempfile.TemporaryDirectory() as temporary:
             copy(sources, offered, Path(app))
-            readable = {APP: Path(app), PACKAGES: packages}
+            readable = {APP: Path(app), LAYER: packages}
             writable = {"/tmp": Path(temporary)}
             answer, output = interpreter.run("load", arguments, readable, writable, request.http)
 

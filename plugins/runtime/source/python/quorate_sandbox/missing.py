@@ -21,7 +21,7 @@ from typing import Any, NoReturn
 
 from quorate_runtime.stdlib import deny_socket
 
-from .places import LEFT_OUT, PACKAGES
+from .places import LAYER, LEFT_OUT
 
 _NO_PROCESSES = "the sandbox has no processes"
 
@@ -103,7 +103,7 @@ def _temporary_folder() -> str:
 
 def load_left_out() -> None:
     """Reads the reasons for which the deploy has left out packages."""
-    with suppress(FileNotFoundError), open(f"{PACKAGES}/{LEFT_OUT}", "rb") as file:
+    with suppress(FileNotFoundError), open(f"{LAYER}/{LEFT_OUT}", "rb") as file:
         _reasons.update(json.load(file))
 
 

@@ -103,10 +103,7 @@ class _Sandbox(Platform):
         """A worker lets a thread run on that it has left behind. Here, it would hold up all others."""
         run = partial(_run_leashed, target, leash) if leash else target
         thread = threading.Thread(target=copy_context().run, args=(run,), daemon=True)
-        if leash:
-            threads.start(thread, Role.STEP, leash.is_left_behind, leash.timeout is not None)
-        else:
-            threads.start(thread, Role.HANDLER)
+        threads.start(thread, Role.STEP if leash else Role.HANDLER, leash)
 
     def cancel_event(self) -> threading.Event:
         return _Cancelled()

@@ -12,7 +12,8 @@ the other has ended. To keep that rare, a wait calls only these threads of its o
 | a lock or a future  | those that it has started; any, for a handler or with no request pending |
 
 It calls a thread of another job, so that the two overlap, if that can do no more than delay the
-buried threads: none of them has a timeout, holds a lock, or could go on already.
+buried threads: none of them holds a lock, or could go on already. The delay does not count against
+their timeouts.
 """
 
 import contextvars
@@ -68,6 +69,7 @@ class Scheduler:
         # The stack of waits, without the root.
         self._waits: list[Wait] = []
         self._root: Wait | None = None
+        self._excused_at = 0.0
         self._held_up = 0.0
         self._unshared_until = -math.inf
 
@@ -128,6 +130,7 @@ class Scheduler:
             # Progress counts before timers do, since another thread may have used up the time.
             if self.poller.is_due(time.monotonic()):
                 self._poll(0)
+            self._excuse_buried(wait.job)
             self._iterate_loops()
             if wait.is_over:
                 break
@@ -234,7 +237,7 @@ class Scheduler:
 
         for one in self._waits:
             thread = one.thread
-            if thread.role is Role.LOOP or thread.has_timeout or thread.locks or one.could_end(now):
+            if thread.role is Role.LOOP or thread.locks or one.could_end(now):
                 return None
 
         on_stack = {one.job for one in self._waits}
@@ -247,13 +250,28 @@ class Scheduler:
 
         spare_frames = _FRAMES_PER_THREAD if self._waits else 0
         sys.setrecursionlimit(sys.getrecursionlimit() + spare_frames)
-        thread.since = time.monotonic()
+        thread.since = self._excused_at = time.monotonic()
         self.current = thread
         try:
             context.run(thread.run)
         finally:
             self.current = self.network_thread
             sys.setrecursionlimit(sys.getrecursionlimit() - spare_frames)
+
+        if self._waits:
+            self._poll(0)
+            self._excuse_buried(thread.job)
+
+    def _excuse_buried(self, running: JobState) -> None:
+        """Stops the clock of each step that could go on, were it not for the running job."""
+        now = time.monotonic()
+        elapsed = now - self._excused_at
+        self._excused_at = now
+
+        held_up = {one.job for one in self._waits if one.job is not running and one.could_end(now)}
+        for one in self._waits:
+            if one.job in held_up and one.thread.leash:
+                one.thread.leash.postpone(elapsed)
 
     # Ending threads.
 
@@ -287,7 +305,7 @@ class Scheduler:
         thread = wait.thread
         while thread.role in (Role.POOL_ITEM, Role.THREAD) and thread.parent:
             thread = thread.parent
-        return thread.is_left_behind()
+        return thread.leash is not None and thread.leash.is_left_behind()
 
     def _check_progress(self, wait: Wait, now: float) -> None:
         """Raises if a wait is hopeless."""

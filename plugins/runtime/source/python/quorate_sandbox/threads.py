@@ -10,7 +10,7 @@ import time
 import weakref
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from quorate_runtime import event_loop
 
@@ -18,6 +18,9 @@ from .locks import Lock
 from .loops import Loop, SharedLoop
 from .scheduler import scheduler
 from .waits import Awaited, Role, ThreadState, Unwound, Wait, deadline_in
+
+if TYPE_CHECKING:
+    from quorate._link import Leash
 
 # The private parts of these modules have no types.
 _threading: Any = threading
@@ -118,8 +121,7 @@ def _register(thread: Any, state: ThreadState) -> None:
 def start(
     thread: threading.Thread,
     role: Role = Role.THREAD,
-    is_left_behind: Callable[[], bool] = lambda: False,
-    has_timeout: bool = False,
+    leash: "Leash | None" = None,
 ) -> None:
     if thread.ident is not None:
         raise RuntimeError("threads can only be started once")
@@ -137,9 +139,7 @@ def start(
         finally:
             del _threading._active[state.ident]
 
-    # The threads that a step has started are bound by its timeout.
-    has_timeout |= role is not Role.STEP and scheduler.current.has_timeout
-    state = ThreadState(role, run, is_left_behind, has_timeout)
+    state = ThreadState(role, run, leash)
     _register(thread, state)
     scheduler.start(state)
 

@@ -20,9 +20,9 @@ from importlib.util import find_spec
 from typing import Any
 
 from . import strftime
-from .places import PACKAGES, ZONES
+from .places import LAYER, PACKAGES, ZONES
 
-_DATABASE = f"{PACKAGES}/{ZONES}"
+_DATABASE = f"{LAYER}/{ZONES}"
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _DAY = 86_400
 # The times whose offset `datetime` can look up.

@@ -7,7 +7,11 @@ import time
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
+
+# The library must be imported after the threads have been replaced.
+if TYPE_CHECKING:
+    from quorate._link import Leash
 
 _idents = itertools.count(1 << 32)
 
@@ -57,8 +61,8 @@ current_job: ContextVar[JobState] = ContextVar("quorate_job", default=NO_JOB)
 class ThreadState:
     role: Role
     run: Callable[[], object] = lambda: None
-    is_left_behind: Callable[[], bool] = lambda: False
-    has_timeout: bool = False
+    # Only a step has one.
+    leash: "Leash | None" = None
     job: JobState = field(default_factory=current_job.get)
     parent: "ThreadState | None" = None
     ident: int = field(default_factory=_idents.__next__)

@@ -57,6 +57,9 @@ class Try:
     def is_left_behind(self) -> bool:
         return self.is_aborted or time.monotonic() >= self.deadline
 
+    def postpone(self, seconds: float) -> None:
+        self.deadline += seconds
+
     def start_clock(self) -> None:
         if self.plan.timeout is not None:
             self.deadline = time.monotonic() + self.plan.timeout
@@ -253,8 +256,8 @@ class Steps:
             await dual.result(ended)
         else:
             await dual.result(started)
-            left = min(this_try.deadline - time.monotonic(), threading.TIMEOUT_MAX)
-            await dual.pause(max(left, 0), ended)
+            while not ended.done() and (left := this_try.deadline - time.monotonic()) > 0:
+                await dual.pause(min(left, threading.TIMEOUT_MAX), ended)
         if not ended.done():
             raise _timed_out(plan)
 
@@ -273,6 +276,9 @@ class _Abortable:
 
     def is_left_behind(self) -> bool:
         return self.this_try.is_aborted
+
+    def postpone(self, seconds: float) -> None:
+        """A function with a timeout runs on a further thread, which has the try as its leash."""
 
 
 async def _on_own_loop(work: Awaitable[object], this_try: Try) -> object:

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from quorate_sandbox.places import LEFT_OUT, ZONES
+from quorate_sandbox.places import LEFT_OUT, SITE, ZONES
 
 from ..cache import filled, key_of, tool, tool_folder
 from ..interpreter import Interpreter
@@ -17,8 +17,8 @@ from ..request import Request
 from . import library
 from .distributions import Distribution
 
-# Raise this when the same packages would give another folder.
-_FORMAT = 1
+# Raise this when the same packages would give another folder, or other bytecode.
+_FORMAT = 2
 # Each of these processes compiles in an interpreter of its own.
 _COMPILERS_MAX = 4
 
@@ -27,7 +27,7 @@ def assemble(installed: list[Distribution], interpreter: Interpreter, request: R
     usable = [one for one in installed if not one.obstacle]
     # componentize-py's version decides that of the bytecode.
     python = Path(request.componentize["pythonpath"]).name
-    bytecode = request.cache / "python/bytecode" / python
+    bytecode = request.cache / "python/bytecode" / f"{python}-{_FORMAT}"
 
     def fill(folder: Path) -> None:
         missing = [one for one in usable if not (bytecode / one.folder.name).exists()]
@@ -36,8 +36,8 @@ def assemble(installed: list[Distribution], interpreter: Interpreter, request: R
         copy = partial(shutil.copytree, copy_function=_link, dirs_exist_ok=True)
         copy(tool(request.cache, "pytz") / "pytz/zoneinfo", folder / ZONES)
         for one in usable:
-            copy(one.files, folder)
-            copy(bytecode / one.folder.name, folder)
+            copy(one.files, folder / SITE)
+            copy(bytecode / one.folder.name, folder / SITE)
 
         reasons = {
             module: f"the sandbox lacks the package `{one.title}`, which {one.obstacle}"
@@ -45,10 +45,11 @@ def assemble(installed: list[Distribution], interpreter: Interpreter, request: R
             if one.obstacle
             for module in one.modules
         }
-        generated = library.metadata(request.version) | {LEFT_OUT: json.dumps(reasons)}
-        for name, text in generated.items():
-            (folder / name).parent.mkdir(exist_ok=True)
-            (folder / name).write_text(text)
+        (folder / LEFT_OUT).write_text(json.dumps(reasons))
+
+        for name, text in library.metadata(request.version).items():
+            (folder / SITE / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / SITE / name).write_text(text)
 
     contents = [(one.folder.name, one.obstacle) for one in installed]
     key = key_of(_FORMAT, request.version, python, tool_folder(request.cache, "pytz"), contents)
