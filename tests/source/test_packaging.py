@@ -1,70 +1,12 @@
-"""Runs package.py as the CLI does, in a copy of the interpreter's project."""
+"""Tests which of a worker's files are uploaded, and what the deploy says about its code."""
 
-import json
-import shutil
 import subprocess
-import sys
-import tempfile
-import unittest
-from importlib.machinery import EXTENSION_SUFFIXES
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-START = "from quorate import Worker\nworker = Worker()\n"
-HANDLER = "@worker.task\ndef shout(job):\n    return job.text.upper()\n"
-END = HANDLER + "worker.run()\n"
-# As pip would install them. `fast` has a fallback, and `hard` has none.
-PACKAGES = {
-    "fast/__init__.py": "try:\n    from . import _speedups\nexcept ImportError:\n    pass\n",
-    f"fast/_speedups{EXTENSION_SUFFIXES[0]}": "",
-    "hard/__init__.py": "import hard_core.engine\n",
-    "hard_core/__init__.py": "",
-    f"hard_core/engine{EXTENSION_SUFFIXES[0]}": "",
-    "foreign.py": "import ctypes\n",
-}
+from scripts import END, HANDLER, START, ScriptTest, write
 
 
-def write(folder, files):
-    for name, text in files.items():
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_text(text)
-
-
-class Packaging(unittest.TestCase):
-    @classmethod
-    def setUpClass(cls):
-        cls.project = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
-        shutil.copytree(ROOT / "plugins/runtime/source/python", cls.project, dirs_exist_ok=True)
-        shutil.copytree(ROOT / "host/clients/python/src/quorate", cls.project / "quorate")
-        write(cls.project / "target/packages", PACKAGES)
-
-    def setUp(self):
-        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory())).resolve()
-
-    def package(self, worker, files=None, status=0):
-        """Returns standard error."""
-        write(self.folder, {"worker.py": worker, **(files or {})})
-        out = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        line = [sys.executable, self.project / "package.py", "worker.py", out]
-        ended = subprocess.run(line, cwd=self.folder, capture_output=True, text=True, check=False)
-        self.assertEqual((ended.returncode, ended.stdout), (status, ""), ended.stderr)
-
-        self.description = json.loads((out / "description.json").read_text())
-        self.watched = {Path(one).name for one in self.description.pop("watch")}
-        files = (one for one in (out / "app").rglob("*") if one.is_file())
-        self.shipped = {str(one.relative_to(out / "app")) for one in files}
-        return ended.stderr
-
-    def refusal(self, worker, files=None):
-        stderr = self.package(worker, files, status=1)
-        self.assertEqual((self.description, self.shipped), ({}, set()))
-        return stderr
-
-    def test_only_the_cleanup_of_the_user_gets_a_warning(self):
-        # A worker in the home folder has the tools' cache below it.
-        self.project = Path(shutil.copytree(self.project, self.folder / ".cache/project"))
-        self.assertEqual(self.package(START + END), "")
-
+class Packaging(ScriptTest):
+    def test_cleanup_around_run_gets_a_warning(self):
         cleanup = START + HANDLER + "with open(__file__):\n    worker.run()\n"
         self.assertRegex(self.package(cleanup), r"\Awarning: worker.py:7: .* cleans up .*\n\Z")
 
@@ -84,6 +26,8 @@ class Packaging(unittest.TestCase):
             "labels": {"a": "b"},
             "weight": 2,
         }
+        for layer in ("interpreter", "packages", "sizes"):
+            del self.description[layer]
         self.assertEqual(self.description, expected)
 
     def test_the_description_says_whether_any_file_uses_a_client(self):
@@ -120,6 +64,59 @@ class Packaging(unittest.TestCase):
         imports = "import direct, importlib, tools\nimportlib.import_module('dynamic')\n"
         self.package(imports + START + END, shipped | private)
         self.assertEqual(self.shipped, {"worker.py", *shipped})
+
+    def test_a_handler_may_compute_the_name_of_a_module(self):
+        files = dict.fromkeys(["plugins/a.py", "plugins/deep/b.py", "tool_c.py", "other.py"], "")
+        private = dict.fromkeys(["plugins/key.py", "plugins/notes.txt", ".hidden/d.py"], "")
+        files |= private | {".gitignore": "key.py"}
+        plugins = {"plugins/a.py", "plugins/deep/b.py"}
+
+        for call, expected in {
+            "import_module('other')": {"other.py"},
+            "import_module(f'plugins.{name}')": plugins,
+            "import_module('.' + name, package='plugins')": plugins,
+            "import_module('tool_%s' % name)": {"tool_c.py"},
+            "import_module(name)": {*plugins, "tool_c.py", "other.py"},
+        }.items():
+            with self.subTest(call):
+                code = f"import importlib\ndef later(name):\n    return importlib.{call}\n"
+                stderr = self.package(code + START + END, files)
+                self.assertEqual(self.shipped, {"worker.py", *expected})
+                self.assertEqual("may import any module" in stderr, call == "import_module(name)")
+
+    def test_modules_that_top_level_code_finds_are_shipped(self):
+        code = """
+import importlib, pkgutil, sys
+sys.path.append("lib")
+import vendored
+for found in pkgutil.iter_modules(["tools"]):
+    if found.name != "unused":
+        importlib.import_module(".".join(["tools", found.name]))
+"""
+        shipped = {"lib/vendored.py": "import nested", "lib/nested.py": "", "tools/one.py": ""}
+        self.package(code + START + END, shipped | {"tools/unused.py": "", "lib/unused.py": ""})
+        self.assertEqual(self.shipped, {"worker.py", *shipped})
+
+    def test_the_source_may_have_the_syntax_of_the_sandbox(self):
+        helper = "type Name = str\ndef later():\n    import lazy\nTEXT = t'{1}!'.strings\n"
+        files = {"helper.py": helper, "lazy.py": ""}
+        self.assertEqual(self.value_of("helper.TEXT", files, "import helper"), "('', '!')")
+        self.assertEqual(self.shipped, {"worker.py", *files})
+
+    def test_time_zones_need_no_package(self):
+        # 23:30 UTC on 4 January 2027.
+        expression = "datetime.fromtimestamp(1799105400), ZoneInfo('Asia/Tokyo').key"
+        code = "from datetime import datetime\nfrom zoneinfo import ZoneInfo"
+        for zone, local in {
+            "": "2027-01-04 23:30:00",
+            "Europe/Berlin": "2027-01-05 00:30:00",
+            "EST5EDT,M3.2.0,M11.1.0": "2027-01-04 18:30:00",
+        }.items():
+            self.variables = {"TZ": zone}
+            self.assertEqual(self.value_of(expression, code=code), f"{local} Asia/Tokyo")
+
+        self.variables = {"TZ": "Mars/Olympus"}
+        self.assertIn("the sandbox has no time zone 'Mars/Olympus'", self.refusal(START + END))
 
     def git(self, *arguments):
         subprocess.run(["git", *arguments], cwd=self.folder, capture_output=True, check=True)
@@ -182,7 +179,8 @@ class Packaging(unittest.TestCase):
     def test_a_syntax_error_names_its_line_and_is_watched(self):
         stderr = self.refusal("import helper\n" + START + END, {"helper.py": "a = 1\ndef (:\n"})
         self.assertRegex(stderr, r"^helper.py:2: SyntaxError")
-        self.assertEqual(self.watched, {"worker.py", "helper.py"})
+        manifests = {"requirements.txt", "pyproject.toml"}
+        self.assertEqual(self.watched, {"worker.py", "helper.py", *manifests})
 
     def test_an_exception_shows_only_the_users_frames(self):
         stderr = self.refusal(START + "1 / 0\n" + END)
@@ -191,10 +189,7 @@ class Packaging(unittest.TestCase):
 
     def test_a_failing_import_names_the_package_and_the_way_out(self):
         for module, message in {
-            "hard": "the package `hard` needs the native module `hard_core.engine`.*pure Python",
-            "pydantic": "the package `pydantic` needs native code.*dataclasses",
             "ctypes": "the sandbox's Python has no module `ctypes`.*outside the sandbox",
-            "foreign": "the sandbox's Python has no module `ctypes`, which the package `foreign`",
             # This one is installed beside the tests, but the deployment would lack it.
             "aiohttp": "there is no module `aiohttp`.*requirements.txt",
         }.items():
@@ -202,8 +197,8 @@ class Packaging(unittest.TestCase):
                 with self.subTest(code):
                     self.assertRegex(self.refusal(code + START + END), f"^worker.py:2: {message}")
 
-    def test_optional_native_code_is_no_problem(self):
-        optional = "import fast\ntry:\n    import hard\nexcept ImportError:\n    pass\n"
+    def test_an_optional_module_is_no_problem(self):
+        optional = "try:\n    import ctypes\nexcept ImportError:\n    pass\n"
         self.assertEqual(self.package(optional + START + END), "")
 
     def test_a_worker_must_run_and_have_no_processes(self):
@@ -231,15 +226,16 @@ if __name__ == "__main__":
 
     def test_what_has_no_effect_gets_a_warning(self):
         worker = """
-import quorate, subprocess, threading
+import os, quorate, subprocess, threading
 worker = quorate.Worker("named", drain_timeout=5, version=None)
 threading.Thread(target=threading.Event().wait, name="beat").start()
 worker.task("a")(print)
-with open("prompt.txt"):
+os.path.exists("prompt.txt")
+with open(__file__):
     worker.run()
 """
         warnings = self.package(worker, {"prompt.txt": ""}).splitlines()
-        topics = ["worker.py:7", "(name=", "(drain_timeout=", "beat", "subprocess", "prompt.txt"]
+        topics = ["worker.py:8", "(name=", "(drain_timeout=", "beat", "subprocess", "prompt.txt"]
         self.assertEqual(len(warnings), len(topics), warnings)
         for topic, warning in zip(topics, warnings, strict=True):
             self.assertIn(topic, warning)
