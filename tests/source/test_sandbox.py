@@ -2,40 +2,17 @@
 
 import os
 import re
-import subprocess
 import tempfile
-import unittest
 from pathlib import Path
 
-from dev_node import hosting_node
-
-from quorate import Client
-
-HERE = Path(__file__).resolve().parent
-QUORATE = os.environ["QUORATE_BIN"]
-TIMEOUT = 120
+from deployed import HERE, TIMEOUT, NodeTest
 
 
-class Sandbox(unittest.TestCase):
+class Sandbox(NodeTest):
     @classmethod
     def setUpClass(cls):
-        home = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
-        cls.url, cls.token = cls.enterClassContext(hosting_node(QUORATE, home, []))
-        cls.client = cls.enterClassContext(Client(cls.url, token=cls.token))
+        super().setUpClass()
         cls.deploy(HERE / "workers/blocking.py")
-
-    @classmethod
-    def deploy(cls, file):
-        env = os.environ | {"QUORATE_URL": cls.url, "QUORATE_TOKEN": cls.token}
-        line = [QUORATE, "agent", "deploy", file, "--timeout", "15m"]
-        subprocess.run(line, env=env, check=True)
-
-    def result(self, capability, input=None):
-        return self.client.run(capability, input, attempts=1, timeout=TIMEOUT)
-
-    def failure(self, capability):
-        id = self.client.submit(capability, b"", attempts=1)
-        return self.client.wait(id, timeout=TIMEOUT).error
 
     def test_the_tour_runs_unchanged(self):
         readme = (HERE.parents[1] / "README.md").read_text()
