@@ -6,7 +6,6 @@ export const STATUSES_WITHOUT_BODY = [204, 205, 304];
 const USUAL_METHOD = /^(DELETE|GET|HEAD|OPTIONS|POST|PUT)$/i;
 const REQUEST_DEFAULTS = { cache: "default", credentials: "same-origin", keepalive: false, mode: "cors", redirect: "follow" };
 
-const EngineResponse = globalThis.Response;
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
 
@@ -97,6 +96,40 @@ function encodeForm(form) {
     return [`${head}; filename=${quote(value.name)}\r\nContent-Type: ${type}\r\n\r\n`, value, "\r\n"];
   });
   return new Blob([...parts, `--${boundary}--\r\n`], { type: `multipart/form-data; boundary=${boundary}` });
+}
+
+function decodePart(form, bytes, headEnd) {
+  const head = decoder.decode(bytes.subarray(0, headEnd));
+  const content = bytes.subarray(headEnd + "\r\n\r\n".length);
+  const parameter = (name) => new RegExp(`; *${name}="([^"]*)"`, "i").exec(head)?.[1].replace(/%(22|0D|0A)/g, decodeURIComponent);
+
+  const type = /^content-type: *(.*)/im.exec(head)?.[1] ?? "text/plain";
+  const file = parameter("filename");
+  form.append(parameter("name"), file === undefined ? decoder.decode(content) : new File([content], file, { type }));
+}
+
+function decodeForm(bytes, type) {
+  const form = new FormData();
+  if (/^application\/x-www-form-urlencoded/i.test(type)) {
+    for (const [name, value] of new URLSearchParams(decoder.decode(bytes))) form.append(name, value);
+    return form;
+  }
+
+  // In this text, each byte is one character.
+  const text = new TextDecoder("latin1").decode(bytes);
+  const [, boundary] = /^multipart\/form-data;.*\bboundary="?([^";]+)/i.exec(type) ?? [];
+  if (!boundary || !text.includes(`--${boundary}--`)) throw new TypeError("Failed to parse body as FormData.");
+
+  let start = text.indexOf(`--${boundary}`) + `--${boundary}`.length;
+  while (!text.startsWith("--", start)) {
+    const end = text.indexOf(`\r\n--${boundary}`, start);
+    const headEnd = text.indexOf("\r\n\r\n", start);
+    if (headEnd < 0 || headEnd > end) throw new TypeError("Failed to parse body as FormData.");
+
+    decodePart(form, bytes.subarray(start, end), headEnd - start);
+    start = end + `\r\n--${boundary}`.length;
+  }
+  return form;
 }
 
 function streamOfIterable(iterable) {
@@ -191,8 +224,7 @@ class Body {
   }
 
   async formData() {
-    const headers = { "content-type": this.#headers.get("content-type") ?? "" };
-    return new EngineResponse(await readAll(takeContent(this)), { headers }).formData();
+    return decodeForm(await readAll(takeContent(this)), this.#headers.get("content-type") ?? "");
   }
 
   #checkUnused() {

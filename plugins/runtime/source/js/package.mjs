@@ -54,7 +54,7 @@ let description;
 try {
   description = await packageWorker();
 } catch (error) {
-  console.error(error instanceof Refusal ? error.message : error);
+  console.error(error instanceof Refusal ? `error: ${error.message}` : error);
 }
 write(out, "description.json", JSON.stringify({ ...description, watch: [...watched].sort() }));
 // The user's code may have left timers.

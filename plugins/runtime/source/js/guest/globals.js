@@ -50,8 +50,3 @@ complete(performance, shapes.performance, (name) => `performance.${name}`);
 process.getBuiltinModule = (name) => (loader.isBuiltin(name) ? loader.requireFrom("/app/")(name) : undefined);
 complete(process, shapes.modules.process, (name) => `process.${name}`);
 for (const name of shapes.globals.functions) if (!(name in globalThis)) define(globalThis, { [name]: refusing(name) });
-
-// Packages recognise a shared buffer by calling these getters.
-for (const name of ["byteLength", "growable"]) {
-  Object.defineProperty(SharedArrayBuffer.prototype, name, { get: refusing("SharedArrayBuffer") });
-}

@@ -16,7 +16,7 @@ export class Loader {
 
   /**
    * `provided` has the modules that need no script, and `shapes` those of Node.js. `readFile` returns a
-   * `Buffer` or `undefined`. `evaluate` takes a script's text and name, and returns its value.
+   * `Buffer` or `undefined`. `evaluate` takes a script's text, and returns its value.
    */
   constructor(surroundings) {
     this.#surroundings = surroundings;
@@ -47,7 +47,7 @@ export class Loader {
 
   /** Evaluates a script, and returns the result of its function. */
   run(path, ...args) {
-    const script = this.#surroundings.evaluate(this.readFile(path).toString(), path.split("/").slice(2).join("/"));
+    const script = this.#surroundings.evaluate(this.readFile(path).toString());
     return script(this, ...args);
   }
 

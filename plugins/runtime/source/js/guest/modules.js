@@ -26,8 +26,8 @@ export const provided = {
   engine: { Exchange, subtle: crypto.subtle },
 };
 
-function evaluate(text, name) {
-  const script = (0, eval)(`${text}\n//# sourceURL=${name}\n`);
+function evaluate(text) {
+  const script = (0, eval)(text);
   addPropertyTables(script.properties);
   return script;
 }

@@ -31,7 +31,7 @@ function constructorCount(error) {
 // is the bundle's own.
 function nameOf(path) {
   const name = path.split("/").findLast((part) => /[^<]/.test(part))?.replace(/<$/, "");
-  return !name || name === "$script" ? "<anonymous>" : name;
+  return !name || name === "$script" || name.includes('"') ? "<anonymous>" : name;
 }
 
 // What `Error.prepareStackTrace` gets for each frame.

@@ -3,9 +3,11 @@
 import { define } from "../guest/define.js";
 import { stderr, stdout } from "../guest/log.js";
 import { nextTick } from "../guest/ticks.js";
+import { bindings } from "../target/runtime/starlingmonkey/globals.js";
 import { EventEmitter } from "./events.js";
 
 const { process } = globalThis;
+const NOBODY = 65_534;
 const NANOSECONDS = 1_000_000_000n;
 
 const nowInNanoseconds = () => BigInt(Math.round(performance.now() * 1e6));
@@ -15,6 +17,15 @@ function hrtime([seconds, nanoseconds] = [0, 0]) {
   return [Number(elapsed / NANOSECONDS), Number(elapsed % NANOSECONDS)];
 }
 hrtime.bigint = nowInNanoseconds;
+
+const memorySize = bindings.Function("return $memory.buffer.byteLength");
+
+// The engine tells only the size of its whole memory.
+function memoryUsage() {
+  const bytes = memorySize();
+  return { rss: bytes, heapTotal: bytes, heapUsed: bytes, external: 0, arrayBuffers: 0 };
+}
+memoryUsage.rss = memorySize;
 
 function emitWarning(given, typeOrOptions, givenCode) {
   const { type = "Warning", code = givenCode } = typeof typeOrOptions === "object" ? typeOrOptions : { type: typeOrOptions };
@@ -42,6 +53,11 @@ Object.assign(Object.setPrototypeOf(process, Object.create(EventEmitter.prototyp
   features: {},
   env: new Proxy(process.env, { set: (variables, name, value) => Reflect.set(variables, name, `${value}`) }),
   cwd: () => "/app",
+  getegid: () => NOBODY,
+  geteuid: () => NOBODY,
+  getgid: () => NOBODY,
+  getuid: () => NOBODY,
+  memoryUsage,
   uptime: () => performance.now() / 1000,
   emitWarning,
   hrtime,
@@ -53,4 +69,4 @@ define(process, { [Symbol.toStringTag]: "process" });
 
 export default process;
 export const { arch, argv, cwd, env, execArgv, exit, pid, platform, release, uptime, version, versions } = process;
-export { emitWarning, hrtime, nextTick, stderr, stdout };
+export { emitWarning, hrtime, memoryUsage, nextTick, stderr, stdout };

@@ -42,8 +42,7 @@ async function loaderFor({ folders, library, shapes }) {
     return file && fs.existsSync(file) ? fs.readFileSync(file) : undefined;
   }
 
-  const evaluate = (text, filename) => runInThisContext(text, { filename });
-  return new Loader({ provided, shapes, readFile, evaluate });
+  return new Loader({ provided, shapes, readFile, evaluate: runInThisContext });
 }
 
 function withOwnLines(error, loader) {

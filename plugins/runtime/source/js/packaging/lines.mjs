@@ -4,6 +4,8 @@
 // `COLUMN,FILE,LINE`, separated by spaces: from that column on, the code is from that line of
 // `files[FILE]`. An entry without a file starts code that is not the user's.
 
+import { unescape } from "node:querystring";
+
 const DIGITS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 const VALUES = Object.fromEntries([...DIGITS].map((digit, value) => [digit, value]));
 
@@ -23,7 +25,8 @@ function decode(segment) {
 }
 
 /** `nameOf` turns a source of the map into the name that a stack trace shows. */
-export function lineTable({ sources, mappings }, nameOf) {
+export function lineTable({ sources: urls, mappings }, nameOf) {
+  const sources = urls.map((url) => unescape(url));
   // The bundler's plugins make up the others.
   const isOwn = sources.map((source) => !/^[a-z-]{2,}:|^</.test(source));
   let [file, line] = [0, 0];

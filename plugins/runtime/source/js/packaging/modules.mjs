@@ -62,7 +62,7 @@ async function build(name) {
   });
 
   const imports = Object.values(linked.metafile.outputs)[0].imports.map((one) => one.path);
-  return { ...(await finish(linked)), exports: await exportsOf(entry), imports };
+  return { ...(await finish(linked, { name })), exports: await exportsOf(entry), imports };
 }
 
 /** Returns the names that a module `exports`, the modules that it `imports`, and its script's `text`, if any. */

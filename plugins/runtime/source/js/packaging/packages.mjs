@@ -20,6 +20,9 @@ const LIBRARY = path.join(AI_ENTRY, "../..");
 const CODE = /\.([cm]?[jt]sx?|json)$/;
 const NO_DATA = /\.([cm]?[jt]sx?|map|md|node|wasm)$/i;
 const ASKS_FOR_FILES = /__dirname|__filename|import\.meta\.(url|dirname|filename)/;
+// An instance keeps the script's text. So a bundle that is larger than this, with its source map, gives
+// up the names of its functions in stack traces.
+const READABLE_BYTES_MAX = 8 << 20;
 // The entry for a package with a top-level `await` first returns a promise, and later the exports.
 const SETTLING = `function settling(load) {
   let exports;
@@ -127,7 +130,9 @@ async function build({ files, aiFile }, known) {
     plugins: [libraryAi(aiFile), sandboxImports(known, { isStrict: false }), failingLate, locations({ placeOf, onLocated })],
   };
 
-  const { linked, waiting } = await linkEntries(files, options);
+  const readable = await linkEntries(files, options);
+  const isLarge = readable.linked.outputFiles[0].contents.length > READABLE_BYTES_MAX;
+  const { linked, waiting } = isLarge ? await linkEntries(files, { ...options, minifyIdentifiers: true, minifySyntax: true }) : readable;
   const { inputs, outputs } = linked.metafile;
   const entries = await Promise.all(
     files.map(async (file, at) => {
@@ -145,7 +150,7 @@ async function build({ files, aiFile }, known) {
   }
 
   return {
-    ...(await finish(linked, (source) => nameOf(path.resolve(absWorkingDir, source)))),
+    ...(await finish(linked, { name: "packages.js", nameOf: (source) => nameOf(path.resolve(absWorkingDir, source)) })),
     entries,
     modules: modulesIn(linked.metafile),
     usesClient: usesClient(linked.outputFiles[0].text),

@@ -41,8 +41,8 @@ export function link({ head, prologue = "", epilogue = "", define, ...options })
   });
 }
 
-/** Turns the result of `link` into the script's `text`. With `nameOf`, it also returns the table of its `lines`. */
-export async function finish({ outputFiles: [linked] }, nameOf) {
+/** Turns the result of `link` into the `text` of the script `name`. With `nameOf`, it also returns the table of its `lines`. */
+export async function finish({ outputFiles: [linked] }, { name, nameOf }) {
   const { code, map } = await esbuild.transform(linked.contents, {
     supported: LOWERED,
     minifyWhitespace: true,
@@ -52,7 +52,7 @@ export async function finish({ outputFiles: [linked] }, nameOf) {
   });
 
   const properties = JSON.stringify(propertyTables(linked.text));
-  const text = `(function () {\n${code}\n${USE_OWN_HELPERS}\n$script.properties = ${properties};\nreturn $script;\n})()`;
+  const text = `(function () {\n${code}\n${USE_OWN_HELPERS}\n$script.properties = ${properties};\nreturn $script;\n})()\n//# sourceURL=${name}`;
   if (!nameOf) return { text };
 
   const { files, lines } = lineTable(JSON.parse(map), nameOf);

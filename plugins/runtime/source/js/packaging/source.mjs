@@ -61,7 +61,7 @@ export class Source {
 
   /** Returns the script's `text` and `lines`. `entries` describes each of the `files` of packages. */
   async bundle(files, entries) {
-    return finish(await this.#link({ files, entries }), (source) => source);
+    return finish(await this.#link({ files, entries }), { name: "worker.js", nameOf: (source) => source });
   }
 
   async #link(packages) {

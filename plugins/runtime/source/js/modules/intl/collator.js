@@ -129,7 +129,7 @@ export function changeCase(text, method, locale) {
     return text.replace(/İ|I\u0307/g, "i").replaceAll("I", "ı").toLowerCase();
   }
 
-  const isAffected = language === "lt" ? /[ÌÍĨ\u0300-\u036f]/.test(text) : method === "toUpperCase" && /[\u0370-\u03ff\u1f00-\u1fffև]/.test(text);
+  const isAffected = language === "lt" ? /[\u0300-\u036fÌÍĨ]/.test(text) : method === "toUpperCase" && /[\u0370-\u03ff\u1f00-\u1fffև]/.test(text);
   if (isAffected) throw refusal(`the special case mappings of the language ${language}`);
   return text[method]();
 }

@@ -61,8 +61,10 @@ async function extract(tasks, digest, ...args) {
   const queue = [...tasks.entries()];
   async function work() {
     for (const [at, task] of takeEach(queue)) {
-      const script = path.join(INTERPRETER, "packaging/intl/extract.mjs");
-      folders[at] = await cached("intl", digestOf(digest, task), (staging) => runScript([script, staging, task, ...args]));
+      folders[at] = await cached("intl", digestOf(digest, task), (staging) => {
+        if (task === "zones") console.error("collecting the data of time zones and locales (first use only)");
+        return runScript([path.join(INTERPRETER, "packaging/intl/extract.mjs"), staging, task, ...args]);
+      });
     }
   }
 
@@ -76,7 +78,6 @@ function* takeEach(queue) {
 
 /** Returns each file's content by its name. */
 export async function intlData(keys) {
-  console.error("collecting the data of locales and time zones (first use only)");
   const digest = digestOfOwn(...EXTRACTORS);
   const [zones] = await extract(["zones"], digest);
   const locales = await extract(keys, digest, zones);
