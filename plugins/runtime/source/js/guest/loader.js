@@ -1,6 +1,7 @@
 // Links the scripts of a deployment. packaging/script.mjs describes them, and each gets a `Loader` as
 // `$sandbox`. A deploy uses this file too, when it runs the source in Node.js to find its handlers.
 
+import { defineLazily } from "./define.js";
 import { refusal, withCode } from "./errors.js";
 import { complete } from "./shapes.js";
 
@@ -65,6 +66,10 @@ export class Loader {
     const { default: whole, ...named } = exported ?? {};
     const module = whole ?? {};
     for (const [key, value] of Object.entries(named)) if (!(key in module)) module[key] = value;
+
+    // An absent module still has its parts, such as `promises` of `node:dns`.
+    const hasPromises = this.isBuiltin(`${name}/promises`) && !("promises" in module);
+    if (hasPromises) defineLazily(module, "promises", () => this.module(`${name}/promises`));
     return complete(module, this.shapes[withoutPrefix(name)] ?? {}, (member) => `${member} of ${name}`);
   }
 

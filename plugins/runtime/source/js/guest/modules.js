@@ -9,6 +9,7 @@ import * as timers from "../node/timers.js";
 import * as timersPromises from "../node/timers/promises.js";
 import * as util from "../node/util.js";
 import { Exchange } from "../target/runtime/starlingmonkey/exchange.js";
+import { refusal } from "./errors.js";
 import { Loader } from "./loader.js";
 import { shapes } from "./namespaces.js";
 import { readFile } from "./sandbox.js";
@@ -27,9 +28,15 @@ export const provided = {
 };
 
 function evaluate(text) {
-  const script = (0, eval)(text);
-  addPropertyTables(script.properties);
-  return script;
+  try {
+    const script = (0, eval)(text);
+    addPropertyTables(script.properties);
+    return script;
+  } catch (error) {
+    // The engine throws these words, and no `Error`.
+    if (error !== "out of memory") throw error;
+    throw refusal(`the memory to load ${Math.ceil(text.length / 1e6)} MB of code`, "raise the deployment's --memory, or import fewer packages");
+  }
 }
 
 export const loader = new Loader({ provided, shapes: shapes.modules, readFile, evaluate });
