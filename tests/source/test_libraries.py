@@ -148,6 +148,7 @@ class Libraries(NodeTest):
                 "load('numpy').random.default_rng(1).random()": "0.5118216247002567",
                 "load('jsonschema').Draft202012Validator({'minimum': 2}).is_valid(1)": "False",
                 f"{past}.validate_python('2020-01-02')": "datetime.date(2020, 1, 2)",
+                "load('httpx2').create_ssl_context().check_hostname": "True",
                 "load('anthropic').types.TextBlock(type='text', text='a').text": "'a'",
                 # This method leaves out a parameter.
                 "load('xxhash').xxh64(b'a').hexdigest()": "'d24ec4f1a98c6e5b'",

@@ -22,10 +22,15 @@ PROTOCOL_TLS_CLIENT, PROTOCOL_TLS_SERVER = range(16, 18)
 PROTO_MINIMUM_SUPPORTED, PROTO_MAXIMUM_SUPPORTED = range(-2, 0)
 PROTO_SSLv3, PROTO_TLSv1, PROTO_TLSv1_1, PROTO_TLSv1_2, PROTO_TLSv1_3 = range(0x300, 0x305)
 OP_ALL = OP_NO_SSLv2 = OP_NO_SSLv3 = OP_NO_TLSv1 = OP_NO_TLSv1_1 = 0
-OP_NO_COMPRESSION = OP_NO_TICKET = 0
-VERIFY_DEFAULT = VERIFY_X509_PARTIAL_CHAIN = VERIFY_X509_STRICT = 0
+OP_NO_TLSv1_2 = OP_NO_TLSv1_3 = OP_NO_COMPRESSION = OP_NO_TICKET = OP_NO_RENEGOTIATION = 0
+OP_CIPHER_SERVER_PREFERENCE = OP_IGNORE_UNEXPECTED_EOF = OP_LEGACY_SERVER_CONNECT = 0
+VERIFY_DEFAULT = VERIFY_X509_PARTIAL_CHAIN = VERIFY_X509_STRICT = VERIFY_X509_TRUSTED_FIRST = 0
+SSL_ERROR_SSL, SSL_ERROR_WANT_READ, SSL_ERROR_WANT_WRITE, SSL_ERROR_WANT_X509_LOOKUP = range(1, 5)
+SSL_ERROR_SYSCALL, SSL_ERROR_ZERO_RETURN, SSL_ERROR_WANT_CONNECT, SSL_ERROR_EOF = range(5, 9)
+HOSTFLAG_NEVER_CHECK_SUBJECT = 0x20
+ENCODING_PEM, ENCODING_DER = range(1, 3)
 
-NO_CLIENT_CERTIFICATES = "the node does TLS, and the sandbox cannot present or pin a certificate"
+NO_CLIENT_CERTIFICATES = "the node does TLS, so the sandbox cannot present or pin a certificate"
 
 
 class SSLError(OSError): ...
@@ -62,6 +67,14 @@ def txt2obj(oid: str, name: bool = False) -> tuple[int, str, str, str]:
     return 0, oid, oid, oid
 
 
+def get_default_verify_paths() -> tuple[str, str, str, str]:
+    return "SSL_CERT_FILE", "/etc/ssl/cert.pem", "SSL_CERT_DIR", "/etc/ssl/certs"
+
+
+def __getattr__(name: str) -> NoReturn:
+    raise AttributeError(f"the sandbox's `ssl` has no {name!r}, because the node does TLS")
+
+
 nid2obj = RAND_add = RAND_status = ignore
 RAND_bytes = os.urandom
 
@@ -78,7 +91,8 @@ class _SSLContext:
         "verify_mode",
     )
 
-    post_handshake_auth = None
+    post_handshake_auth = keylog_filename = None
+    _host_flags = 0
     load_verify_locations = set_default_verify_paths = set_ciphers = _set_alpn_protocols = ignore
     _wrap_socket = _wrap_bio = deny_socket
 
@@ -94,6 +108,13 @@ class _SSLContext:
         for name in _SSLContext.__slots__:
             getattr(_SSLContext, name).__set__(context, defaults.get(name, 0))
         return context
+
+    def get_ca_certs(self, binary_form: bool = False) -> list[object]:
+        """The node has the trusted roots."""
+        return []
+
+    def cert_store_stats(self) -> dict[str, int]:
+        return {"x509": 0, "crl": 0, "x509_ca": 0}
 
     def load_cert_chain(self, *_args: object, **_options: object) -> NoReturn:
         raise SSLError(NO_CLIENT_CERTIFICATES)
