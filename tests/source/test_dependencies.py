@@ -226,7 +226,13 @@ class Dependencies(ScriptTest):
         self.publish("opentelemetry-api", "99")
         self.publish("qt-fox", "1", requires=["quorate[opentelemetry]"])
 
-        for requirements in ("Quorate[opentelemetry]", "quorate[opentelemetry]==99", "qt-fox"):
+        checkout = f"{ROOT}/host/clients/python[opentelemetry]"
+        for requirements in (
+            "Quorate[opentelemetry]",
+            "quorate[opentelemetry]==99",
+            checkout,
+            "qt-fox",
+        ):
             with self.subTest(requirements):
                 self.assertIn(
                     "opentelemetry-api 99", self.versions({"requirements.txt": requirements})

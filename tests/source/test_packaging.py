@@ -178,7 +178,7 @@ for found in pkgutil.iter_modules(["tools"]):
 
     def test_a_syntax_error_names_its_line_and_is_watched(self):
         stderr = self.refusal("import helper\n" + START + END, {"helper.py": "a = 1\ndef (:\n"})
-        self.assertRegex(stderr, r"^helper.py:2: SyntaxError")
+        self.assertRegex(stderr, r"^error: helper.py:2: SyntaxError")
         manifests = {"requirements.txt", "pyproject.toml"}
         self.assertEqual(self.watched, {"worker.py", "helper.py", *manifests})
 
@@ -195,7 +195,9 @@ for found in pkgutil.iter_modules(["tools"]):
         }.items():
             for code in (f"\nimport {module}\n", f"def later():\n    import {module}\n"):
                 with self.subTest(code):
-                    self.assertRegex(self.refusal(code + START + END), f"^worker.py:2: {message}")
+                    self.assertRegex(
+                        self.refusal(code + START + END), f"^error: worker.py:2: {message}"
+                    )
 
     def test_an_optional_module_is_no_problem(self):
         optional = "try:\n    import ctypes\nexcept ImportError:\n    pass\n"

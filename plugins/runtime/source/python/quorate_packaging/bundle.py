@@ -32,7 +32,7 @@ def main(entry_path: str, out_path: str) -> int:
         description = _package(entry, sources, request, watched)
         loading.copy(sources, sources.files, out / "app")
     except (Problem, OSError) as problem:
-        print(problem, file=sys.stderr)
+        print(f"error: {problem}", file=sys.stderr)
         description = {}
 
     watched.update(map(sources.locate, sources.files), _include_file(sources))

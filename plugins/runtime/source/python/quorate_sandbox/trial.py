@@ -35,6 +35,9 @@ def load(entry: str, variables: dict[str, str], imports: list[dict[str, Any]]) -
     """`imports` are those that must succeed, even if they are in a function."""
     for name in ("QUORATE_TOKEN", "QUORATE_TOKEN_FILE", "QUORATE_CA_CERT", "QUORATE_CONTEXT", "TZ"):
         os.environ.pop(name, None)
+    # The sandbox cannot use this machine's proxy.
+    for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
+        del os.environ[name]
     os.environ.update(variables, QUORATE_URL="http://quorate.internal", QUORATE_ENTRY=entry)
     transport.check_request = _refuse_request
 

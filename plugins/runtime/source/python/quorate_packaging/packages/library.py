@@ -42,6 +42,7 @@ def write_wheel(folder: Path, version: str) -> Path:
 
 
 def extras_in(texts: Iterable[str]) -> str:
-    """The extras of the library that some texts mention, separated by commas."""
-    listed = ",".join(re.findall(rf"(?i)(?<![\w-]){NAME}\s*\[([\w\s,-]*)\]", "\n".join(texts)))
+    """The extras that some texts put after the library's name or after a path, with commas."""
+    mention = rf"(?i)(?:(?<![\w-]){NAME}\s*|/[^\s\[]*|\.whl)\[([\w\s,-]*)\]"
+    listed = ",".join(re.findall(mention, "\n".join(texts)))
     return ",".join(extra for extra in EXTRAS if extra in listed.lower().replace("_", "-"))

@@ -57,8 +57,8 @@ class Uv:
                 check=False,
             )
         if done.returncode:
-            # Only the build of a source distribution runs in this machine's Python.
-            raise Failed(re.sub(r"(?m)^warning: The requested Python.*\n", "", done.stderr).strip())
+            # Its warnings are about our own arguments.
+            raise Failed(re.sub(r"(?m)^(warning:|Using) .*\n", "", done.stderr).strip())
         return done.stdout
 
     def pip(self, command: str, *arguments: str | Path, version: str = PYTHON_VERSION) -> str:
