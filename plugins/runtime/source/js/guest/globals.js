@@ -4,6 +4,7 @@ import "./collector.js";
 import "./namespaces.js";
 import "./promises.js";
 import "./lowering.js";
+import "./reflection.js";
 import "./unicode.js";
 import "./strings.js";
 import "./stack.js";

@@ -6,6 +6,8 @@ import extracted from "node-inspect-extracted";
 import portable from "util/";
 
 import { invalidType, withCode } from "../guest/errors.js";
+import { shapes } from "../guest/namespaces.js";
+import { complete } from "../guest/shapes.js";
 import "../guest/web/corrections.js";
 
 export const { format, formatWithOptions, inspect, stripVTControlCharacters } = extracted;
@@ -26,6 +28,16 @@ const instanceOf = (...classes) => (value) => {
   }
 };
 
+// No script can tell a proxy, except by seeing it made.
+const proxies = new WeakSet();
+
+function remember(proxy) {
+  proxies.add(proxy);
+  return proxy;
+}
+
+globalThis.Proxy = new Proxy(Proxy, { construct: (Class, args) => remember(new Class(...args)) });
+
 export const types = {
   ...portable.types,
   isAnyArrayBuffer: instanceOf(ArrayBuffer),
@@ -39,11 +51,13 @@ export const types = {
   isMap: instanceOf(Map),
   isNativeError: instanceOf(Error),
   isPromise: instanceOf(Promise),
+  isProxy: (value) => proxies.has(value),
   isRegExp: instanceOf(RegExp),
   isSet: instanceOf(Set),
   isTypedArray: instanceOf(Object.getPrototypeOf(Uint8Array)),
   isUint8Array: instanceOf(Uint8Array),
 };
+complete(types, shapes.modules["util/types"], (name) => `types.${name} of node:util`);
 
 // The package's `promisify` has a private symbol, so it would miss the custom forms of other packages.
 export function promisify(original) {

@@ -60,6 +60,7 @@ async function collectWorkers(name, surroundings) {
   const { hosting } = surroundings.library;
   const loader = await loaderFor(surroundings);
 
+  await import("../guest/reflection.js");
   // The bundler's frames lie between those of the user's files.
   Error.stackTraceLimit = 30;
   Object.assign(process.env, surroundings.variables);

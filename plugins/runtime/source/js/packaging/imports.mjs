@@ -10,8 +10,8 @@ export const RUN_OUTSIDE = "or run this file as an external worker";
 /** The entry of `quorate/ai`. It imports the user's `ai`, so it is bundled like a package. */
 export const AI_ENTRY = path.join(INTERPRETER, "library/ai/index.ts");
 
-// With these, a package can read the files that came with it. The user's files stay on their machine.
-const ONLY_FOR_PACKAGES = ["node:fs", "node:fs/promises"];
+// These let a package load, and read the files that came with it. They would not serve the user's code.
+const ONLY_FOR_PACKAGES = ["node:fs", "node:fs/promises", "node:tls"];
 const OFFERED = [...SNAPSHOT_MODULES, ...LAYER_MODULES].filter((name) => !ONLY_FOR_PACKAGES.includes(name));
 
 // The loader's name for an import, if it has one. `undici` is the `fetch` of Node.js, on top of sockets.
