@@ -39,7 +39,7 @@ class Site:
         }
         self.cluster = Cluster(QUORATE, home, stack, settings)
 
-        # The first deploy installs the packages here, and the tests' folders are inside.
+        # The tests' folders are inside this project.
         self.project = home / "project"
         self.project.mkdir()
         shutil.copy(WORKERS / "package.json", self.project)

@@ -87,9 +87,9 @@ class Engine(unittest.TestCase):
         self.assertEqual(self.space.result("steps", "2000").json(), sum(range(2000)))
 
     def test_only_an_import_of_a_computed_name_fails(self):
-        length, error = self.space.result("import", "node:fs").json()
+        length, error = self.space.result("import", "zod").json()
         self.assertEqual(length, 36)
-        self.assertIn('"node:fs" is not supported', error)
+        self.assertIn("Cannot find module 'zod': the sandbox has only the modules", error)
 
     def test_objects_may_exceed_the_engines_own_limit(self):
         self.assertEqual(self.space.result("objects", "1500000").json(), 1_500_000)
