@@ -263,6 +263,8 @@ pub struct AgentLimits {
     pub memory_bytes_default: usize,
     /// How long the agent runs before yielding.
     pub slice: Slice,
+    /// The time slices for which an instance with several attempts may compute without a wait.
+    pub busy_slices_max: u32,
     /// Readers and writers open at once.
     pub resources_max: usize,
     /// WASI resources open at once.
@@ -297,6 +299,8 @@ impl AgentLimits {
             },
             memory_bytes_default: 64 << 20,
             slice: Slice::Time(Duration::from_millis(1)),
+            // Half a minute, which is far below the default run timeout of the other attempts.
+            busy_slices_max: 30_000,
             resources_max: 64,
             wasi_handles_max: WASI_HANDLES_MAX,
             held_bytes_max: 2 * quorate_types::limits::BLOB_BYTES_MAX,

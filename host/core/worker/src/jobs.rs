@@ -70,6 +70,10 @@ impl Jobs {
         self.table.is_empty()
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.table.len()
+    }
+
     pub(crate) const fn running(&self) -> usize {
         self.running
     }

@@ -59,8 +59,8 @@ pub use quorate_http_egress::{HttpEgress, Proxy};
 pub use quorate_runtime::AdmissionError;
 pub use quorate_storage::BackupError;
 pub use quorate_wasm::{
-    Class, CompileCache, CompilerCommand, ComponentInfo, Grant, Grants, PolicyHost, PolicyLimits, WitWorld, Work,
-    WorkKind,
+    Class, CompileCache, CompilerCommand, ComponentInfo, Grant, Grants, PolicyHost, PolicyLimits,
+    WitWorld, Work, WorkKind,
     builtin::{self, World, testing},
     componentize, conformance, declare_load_only, default_on_error,
     files::{archive, packages},

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_types::TraceId;
 use quorate_types::limits::{INLINE_BYTES_MAX, REASON_BYTES_MAX};
+use quorate_types::{TaskId, TraceId};
 use tracing::Span;
 
 use super::env::{AgentEnv, Level};
@@ -25,6 +25,7 @@ pub struct LogLimit(Arc<Mutex<RateLimiter>>);
 pub(super) struct WorkLabel {
     agent: String,
     id: String,
+    task: Option<TaskId>,
     trace: TraceId,
     /// `None` before the instance's first work item.
     attempt: Option<u32>,
@@ -34,11 +35,14 @@ impl WorkLabel {
     pub(super) fn set(&mut self, agent: &str, work: &Work) {
         agent.clone_into(&mut self.agent);
         self.id.clone_from(&work.id);
+        self.task = work.lease.map(|(task, _token)| task);
         (self.trace, self.attempt) = (work.trace, Some(work.attempt));
     }
 
     pub(super) fn span(&self) -> Span {
-        let Self { agent, id, trace, attempt: Some(attempt) } = self else { return Span::none() };
+        let Self { agent, id, trace, attempt: Some(attempt), .. } = self else {
+            return Span::none();
+        };
         tracing::info_span!("agent", name = agent, work = id, attempt, trace = %trace)
     }
 }
@@ -88,8 +92,13 @@ impl Console {
     }
 
     pub(super) fn start_work(&mut self, agent: &str, work: &Work) {
-        self.flush();
+        self.start_serving();
         self.label.set(agent, work);
+    }
+
+    /// Forgets what the guest has said about earlier work.
+    pub(super) fn start_serving(&mut self) {
+        self.flush();
         self.excerpt = Excerpt::default();
     }
 
@@ -98,14 +107,34 @@ impl Console {
     }
 
     pub(super) fn log(&self, level: Level, text: &str) {
+        self.log_for(self.label.task, level, text);
+    }
+
+    /// Takes a line of a guest that runs many attempts, and so names the task itself.
+    pub(super) fn write_line(&mut self, task: Option<TaskId>, level: Level, text: &str) {
+        if matches!(level, Level::Warn | Level::Error) {
+            self.remember(text);
+        }
+        if self.logs_streams {
+            self.log_for(task, level, text);
+        }
+    }
+
+    fn log_for(&self, task: Option<TaskId>, level: Level, text: &str) {
         let (may, unreported) = self.limit.0.lock().admit(self.env.now_ms(), self.lines_max);
         let _span = (may || unreported > 0).then(|| self.span().entered());
         if unreported > 0 {
             self.env
                 .log(Level::Warn, &format!("{unreported} log lines dropped: rate limit exceeded"));
         }
-        if may {
-            self.env.log(level, &self.redactor.apply(text, self.line_bytes_max));
+        if !may {
+            return;
+        }
+
+        let text = self.redactor.apply(text, self.line_bytes_max);
+        match task {
+            Some(task) => self.env.log_for_task(task, level, &text),
+            None => self.env.log(level, &text),
         }
     }
 

@@ -9,7 +9,7 @@ use quorate_types::problem::Problem;
 use quorate_types::service::ReplyFuture;
 use quorate_types::swarm::{SwarmLeader, SwarmMember, SwarmReply};
 use quorate_types::worker_stream::{WorkAnswer, WorkRequest};
-use quorate_types::{AgentId, Digest, Incarnation, RequestError};
+use quorate_types::{AgentId, Digest, Incarnation, RequestError, TaskId};
 
 use super::actions::ActionsEnv;
 use super::message::{AgentCall, AgentMessage};
@@ -99,6 +99,11 @@ pub trait AgentEnv: Send + Sync + 'static {
             Level::Warn => tracing::warn!(target: "quorate::agent", "{text}"),
             Level::Error => tracing::error!(target: "quorate::agent", "{text}"),
         }
+    }
+
+    /// Like [`Self::log`], for a line that belongs to an attempt at this task.
+    fn log_for_task(&self, _task: TaskId, level: Level, text: &str) {
+        self.log(level, text);
     }
 
     /// Returns the environment variables of a new instance: the agent's settings and secrets.

@@ -1,5 +1,6 @@
 //! A running agent: instantiates it on demand, executes work under a deadline, validates results.
 
+mod pool;
 mod worker;
 
 use std::pin::pin;
@@ -14,12 +15,13 @@ use quorate_types::rng::Rng;
 use quorate_types::{Digest, Payload};
 use wasmtime::{PoolConcurrencyLimitError, Store};
 
+pub use self::pool::{IMPORT_TIMEOUT_MS, WorkerPool};
 use super::actions::routable;
 use super::attempt::Attempt;
 use super::console::{LogLimit, WorkLabel};
 use super::env::AgentEnv;
 use super::gateway::Gateway;
-use super::grants::{Grant, Grants};
+use super::grants::Grants;
 use super::host::AgentComponent;
 use super::program::Launch;
 use super::settings::AgentSettings;
@@ -28,7 +30,7 @@ use super::state::{AgentState, Link};
 use super::work::{AgentFault, Completion, Turn, Work, WorkKind};
 use super::worker_core::Node;
 use crate::agent::bindings::exports::quorate::agent::working;
-use crate::files::{AgentFiles, FileError, InstanceFiles};
+use crate::files::FileError;
 use crate::limits::{PREVIEW_1_CALL_BYTES_MAX, Slice};
 use crate::trap::{is_exception, is_oversized_call, reason};
 
@@ -288,15 +290,14 @@ impl AgentInstance {
 
         if let Some(source) = &component.source {
             let env = Arc::clone(&state.env);
-            let archive = source.archive.clone();
             let redactor = Arc::clone(&state.redactor);
-            state.gateway = Some(Arc::new(Gateway::new(env, component.grants, archive, redactor)));
+            state.gateway = Some(Arc::new(Gateway::new(env, component.grants, source, redactor)));
             state.link =
                 source.imports_core.then(|| Link::Unconfigured(component.digest().short()));
         }
 
         if let Some(files) = settings.files.as_ref().filter(|_files| component.imports_files) {
-            match open_files(component, files).await {
+            match component.open_files(files).await {
                 Ok(files) => state.files = Some(files),
                 // Most agents never use `/tmp`, so a full or failed disk must not stop them.
                 Err(error) if !files.has_mounts() && !component.is_source() => {
@@ -369,18 +370,6 @@ impl AgentInstance {
             Err(error) => Err(AgentFault::Start(store.data().explain(&error))),
         }
     }
-}
-
-async fn open_files(
-    component: &AgentComponent,
-    files: &Arc<AgentFiles>,
-) -> Result<InstanceFiles, FileError> {
-    let mut unpacked = None;
-    if let Some(source) = &component.source {
-        let unpack = || files.unpack(source.archive.clone());
-        unpacked = Some(Arc::clone(source.unpacked.get_or_try_init(unpack).await?));
-    }
-    files.open(component.grants.has(Grant::Files), unpacked).await
 }
 
 fn to_guest(work: Work) -> working::Work {

@@ -4,17 +4,19 @@
 //! program at most [`PENDING_BYTES_MAX`] ahead of the relay.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::passthrough::{ResponseHead, WINDOW_BYTES};
 use quorate_types::progress::{AgentUpdate, Listener, ReadPosition};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::work::AgentFault;
-use crate::memory::buffer::{Buffer, BufferError};
+use crate::memory::buffer::{Buffer, BufferError, Buffers};
 
 /// The unsent bytes at which a program's next write waits.
 const PENDING_BYTES_MAX: usize = 64 << 10;
@@ -45,6 +47,15 @@ impl Output {
     pub(super) fn new(buffer: Buffer) -> Self {
         let state = Mutex::new(State { buffer, head: None, is_streaming: false });
         Self { state, written: Notify::new(), drained: Notify::new() }
+    }
+
+    /// Creates the stream of a reply that a worker from source writes.
+    pub(super) fn of_reply(buffers: &Buffers) -> Arc<Self> {
+        let limit = usize::try_from(BLOB_BYTES_MAX).unwrap_or(usize::MAX);
+        let output = Self::new(buffers.create(limit));
+
+        output.start_stream(None);
+        Arc::new(output)
     }
 
     /// Lets the relay send `head`, and all that is written from now on.

@@ -1,20 +1,19 @@
 //! The host interface `quorate:worker/core`, through which a worker from source uses the core.
 
-mod job;
-
 use std::sync::Arc;
 
 use quorate_bridge::{Bridge, Settings};
-use quorate_types::Time;
-use quorate_worker::{Event, Functions, Worker};
-use wasmtime::component::{ComponentType, Linker, Lower, Resource};
+use quorate_worker::{Functions, Worker};
+use wasmtime::component::{ComponentType, Lift, Linker, Lower, Resource};
 use wasmtime::{StoreContextMut, bail, format_err};
 use wasmtime_wasi::p2::{DynPollable, Pollable, subscribe};
 
-pub(super) use self::job::Job;
+use super::env::Level;
 use super::grants::CORE;
+use super::process::Process;
 use super::state::{AgentState, Link};
-use super::worker_core::{Clock, Core, Hosted};
+use super::worker_core::{Clock, Hosted};
+use crate::limits::CAPABILITIES_MAX;
 
 /// The most handlers that admission allows need a fraction of this.
 const SETTINGS_BYTES_MAX: usize = 256 << 10;
@@ -27,21 +26,29 @@ const MESSAGES_BYTES_MAX: usize = 16 << 20;
 
 type Store<'a> = StoreContextMut<'a, AgentState>;
 
-impl Core for Bridge {
-    fn worker(&mut self) -> &mut Worker {
-        self.worker()
-    }
+#[derive(Clone, Copy, ComponentType, Lift)]
+#[component(enum)]
+#[repr(u8)]
+#[expect(dead_code, reason = "the derived code makes the values from their numbers")]
+enum GuestLevel {
+    #[component(name = "debug")]
+    Debug,
+    #[component(name = "info")]
+    Info,
+    #[component(name = "warn")]
+    Warn,
+    #[component(name = "error")]
+    Error,
+}
 
-    fn poll_transfer(&mut self, now: Time) -> Option<Event> {
-        self.poll_transfer(now)
-    }
-
-    fn poll_timeout(&self) -> Time {
-        self.poll_timeout()
-    }
-
-    fn on_timeout(&mut self, now: Time) {
-        self.on_timeout(now);
+impl From<GuestLevel> for Level {
+    fn from(level: GuestLevel) -> Self {
+        match level {
+            GuestLevel::Debug => Self::Debug,
+            GuestLevel::Info => Self::Info,
+            GuestLevel::Warn => Self::Warn,
+            GuestLevel::Error => Self::Error,
+        }
     }
 }
 
@@ -52,22 +59,24 @@ struct Batch {
     data: Vec<u8>,
 }
 
-/// Ready while the core has news, or is idle.
-struct Subscription(Arc<Hosted<Bridge>>);
+/// Ready while the guest has something to do.
+struct Subscription {
+    process: Arc<Process>,
+    takes_jobs: bool,
+}
 
 #[wasmtime_wasi::async_trait]
 impl Pollable for Subscription {
     async fn ready(&mut self) {
-        let is_ready = |bridge: &mut Bridge, now| bridge.has_news(now) || is_idle(bridge, now);
-        self.0.until(|bridge, now| is_ready(bridge, now).then_some(())).await;
+        self.process.ready(self.takes_jobs).await;
     }
 }
 
 pub(super) fn link(linker: &mut Linker<AgentState>) -> wasmtime::Result<()> {
     let mut core = linker.instance(CORE)?;
 
-    core.func_wrap("configure", |mut store: Store<'_>, (settings,): (String,)| {
-        store.data_mut().configure_core(&settings)
+    core.func_wrap("configure", |mut store: Store<'_>, (settings, isolated): (String, _)| {
+        store.data_mut().configure_core(&settings, isolated)
     })?;
     core.func_wrap("send", |store: Store<'_>, (messages, data): (String, Vec<u8>)| {
         if messages.len() > MESSAGES_BYTES_MAX {
@@ -76,17 +85,29 @@ pub(super) fn link(linker: &mut Linker<AgentState>) -> wasmtime::Result<()> {
 
         let send = |bridge: &mut Bridge, now| bridge.on_batch(now, messages.as_bytes(), &data);
         // A trap shows only its innermost cause, so the error must not have one.
-        store.data().bridge()?.with(send).map_err(|error| format_err!("{error}"))
+        store.data().process()?.core.with(send).map_err(|error| format_err!("{error}"))
     })?;
-    core.func_wrap("receive", |store: Store<'_>, (): ()| {
-        let news = store.data().bridge()?.with(Bridge::take_news);
+    core.func_wrap("receive", |mut store: Store<'_>, (takes_jobs,): (bool,)| {
+        let state = store.data_mut();
+        let process = Arc::clone(state.process()?);
+        if takes_jobs {
+            process.take_waiting();
+        }
+        state.scale_to(process.job_count());
+
+        let news = process.core.with(Bridge::take_news);
         Ok((news.map(|news| Batch { messages: news.messages, data: news.data }),))
     })?;
-    core.func_wrap("is-idle", |store: Store<'_>, (): ()| {
-        Ok((store.data().bridge()?.with(is_idle),))
+    core.func_wrap("is-idle", |store: Store<'_>, (): ()| Ok((store.data().process()?.is_idle(),)))?;
+    core.func_wrap("subscribe", |mut store: Store<'_>, (takes_jobs,): (bool,)| {
+        Ok((store.data_mut().subscribe_to_core(takes_jobs)?,))
     })?;
-    core.func_wrap("subscribe", |mut store: Store<'_>, (): ()| {
-        Ok((store.data_mut().subscribe_to_core()?,))
+    core.func_wrap("log", |store: Store<'_>, line: (GuestLevel, Option<String>, String)| {
+        let (level, work, message) = line;
+        let task = work.and_then(|id| id.parse().ok());
+
+        store.data().console.lock().write_line(task, level.into(), &message);
+        Ok(())
     })?;
     core.func_wrap("redact", |store: Store<'_>, (cause,): (String,)| {
         if cause.len() > CAUSE_BYTES_MAX {
@@ -98,25 +119,17 @@ pub(super) fn link(linker: &mut Linker<AgentState>) -> wasmtime::Result<()> {
     })
 }
 
-fn is_idle(bridge: &mut Bridge, now: Time) -> bool {
-    !bridge.has_news(now) && !bridge.worker().has_jobs()
-}
-
 impl AgentState {
-    pub(super) fn bridge(&self) -> wasmtime::Result<&Arc<Hosted<Bridge>>> {
-        match &self.link {
-            Some(Link::Ready(bridge)) => Ok(bridge),
-            Some(Link::Unconfigured(_)) | None => bail!("the guest has not called `configure`"),
-        }
-    }
-
-    fn configure_core(&mut self, settings: &str) -> wasmtime::Result<()> {
+    fn configure_core(&mut self, settings: &str, isolated: Vec<String>) -> wasmtime::Result<()> {
         let version = match &self.link {
             Some(Link::Unconfigured(version)) => version.clone(),
             Some(Link::Ready(_)) => bail!("the guest has called `configure` twice"),
             None => bail!("`{CORE}` is only for a worker that is deployed from source"),
         };
-        if settings.len() > SETTINGS_BYTES_MAX {
+        if isolated.len() > CAPABILITIES_MAX {
+            bail!("more than {CAPABILITIES_MAX} capabilities are isolated");
+        }
+        if settings.len() + isolated.concat().len() > SETTINGS_BYTES_MAX {
             bail!("the settings exceed the limit of {SETTINGS_BYTES_MAX} bytes");
         }
 
@@ -132,12 +145,15 @@ impl AgentState {
         let mut bridge = Bridge::new(clock.now(), worker);
         bridge.limit_memory(usize::try_from(self.limits.held_bytes_max).unwrap_or(usize::MAX));
 
-        self.link = Some(Link::Ready(Arc::new(Hosted::new(clock, bridge))));
+        let core = Hosted::new(clock, bridge);
+        let isolated = isolated.into_iter().collect();
+        let process = Process::new(core, isolated, self.node(None), self.rng.next_u64());
+        self.link = Some(Link::Ready(Arc::new(process)));
         Ok(())
     }
 
-    fn subscribe_to_core(&mut self) -> wasmtime::Result<Resource<DynPollable>> {
-        let subscription = Subscription(Arc::clone(self.bridge()?));
+    fn subscribe_to_core(&mut self, takes_jobs: bool) -> wasmtime::Result<Resource<DynPollable>> {
+        let subscription = Subscription { process: Arc::clone(self.process()?), takes_jobs };
         let table = self.wasi().view().table;
 
         // The pollable owns the subscription.

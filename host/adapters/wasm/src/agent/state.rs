@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use quorate_bridge::Bridge;
 use quorate_types::progress::Listener;
 use quorate_types::rng::Rng;
 use quorate_types::routing::Metrics;
@@ -16,11 +15,12 @@ use super::console::{Console, LogLimit, SharedConsole};
 use super::env::AgentEnv;
 use super::gateway::Gateway;
 use super::grants::{Grant, Grants};
+use super::process::Process;
 use super::rate::RateLimiter;
 use super::redact::Redactor;
 use super::wasi::{Outgoing, Wasi, context_builder};
 use super::work::{AgentFault, Work, WorkKind};
-use super::worker_core::{Hosted, Node};
+use super::worker_core::Node;
 use crate::agent::bindings::quorate::common::types::Fault;
 use crate::files::InstanceFiles;
 use crate::limits::{AgentLimits, LOCK_HANDLES_MAX};
@@ -32,11 +32,14 @@ use crate::trap::Abort;
 /// Limit on reply parts and progress reports per second. Each is an input to the event loop.
 const OUTPUTS_PER_SECOND_MAX: u32 = 1_000;
 
+/// The further WASI resources of an instance for each attempt that shares it: 32 HTTP requests.
+const HANDLES_PER_ATTEMPT: usize = 256;
+
 /// The core of a worker from source.
 pub(super) enum Link {
     /// The instance has yet to declare its handlers, which have this version.
     Unconfigured(String),
-    Ready(Arc<Hosted<Bridge>>),
+    Ready(Arc<Process>),
 }
 
 pub(crate) struct AgentState {
@@ -53,6 +56,10 @@ pub(crate) struct AgentState {
     pub(super) redactor: Arc<Redactor>,
     /// Present if the guest imports `quorate:worker/core`.
     pub(super) link: Option<Link>,
+    /// The most attempts that the instance has run at once since it was idle, which scale its limits.
+    scale: usize,
+    /// The time slices for which the guest has computed since it last waited.
+    pub(super) busy_slices: u32,
     /// Present for a worker from source.
     pub(super) gateway: Option<Arc<Gateway>>,
     wasi: Option<Box<Wasi>>,
@@ -103,6 +110,8 @@ impl AgentState {
             console,
             redactor,
             link: None,
+            scale: 1,
+            busy_slices: 0,
             buffers: Buffers::new(limits.held_bytes_max, memory),
             env,
             limits,
@@ -140,6 +149,45 @@ impl AgentState {
         }
     }
 
+    pub(super) fn process(&self) -> wasmtime::Result<&Arc<Process>> {
+        match &self.link {
+            Some(Link::Ready(process)) => Ok(process),
+            Some(Link::Unconfigured(_)) | None => {
+                wasmtime::bail!("the guest has not called `configure`")
+            }
+        }
+    }
+
+    /// Adapts the limits to the number of attempts that the instance runs now. They only grow, because
+    /// a memory never shrinks.
+    pub(super) fn scale_to(&mut self, attempts: usize) {
+        self.limiter.is_shared = attempts > 1;
+        if attempts > self.scale {
+            self.set_scale(attempts);
+        }
+    }
+
+    /// Gives an idle instance the limits of one attempt. Returns false if its memory is too large.
+    pub(super) fn shrink(&mut self) -> bool {
+        if self.scale > 1 {
+            self.set_scale(1);
+        }
+        !self.limiter.reached_limit && self.limiter.memory_bytes() <= self.limiter.memory_bytes_max
+    }
+
+    fn set_scale(&mut self, attempts: usize) {
+        self.scale = attempts;
+        self.limiter.scale = attempts;
+        self.buffers.set_limit(self.limits.held_bytes_max.saturating_mul(attempts as u64));
+        if let Some(files) = &mut self.files {
+            files.scale_to(attempts);
+        }
+
+        // Each attempt needs only a few, and the node's memory budget does not count them.
+        let handles_max = self.limits.wasi_handles_max + HANDLES_PER_ATTEMPT * (attempts - 1);
+        self.wasi().scale_to(attempts, handles_max);
+    }
+
     /// Applies the output rate limit. The error is the delay until the next window, in ms.
     pub(crate) fn admit_output(&mut self) -> Result<(), u64> {
         let now_ms = self.env.now_ms();
@@ -158,7 +206,7 @@ impl AgentState {
             );
         }
         if self.limiter.reached_limit {
-            let mib = self.limiter.memory_bytes_max >> 20;
+            let mib = self.limiter.scaled_bytes_max() >> 20;
             cause += &format!(
                 ", after the instance reached its memory limit of {mib} MiB (see `--memory`)"
             );
@@ -191,8 +239,19 @@ impl AgentState {
             Payload::Blob { digest, .. } => Some(digest),
             Payload::Inline(_) => None,
         };
-        self.has_worked = true;
+        self.reset_limits();
+    }
 
+    /// Like [`Self::start_work`], for an instance that takes its attempts from its core.
+    pub(super) fn start_serving(&mut self) {
+        self.console.lock().start_serving();
+        self.busy_slices = 0;
+        self.limiter.is_shared = false;
+        self.reset_limits();
+    }
+
+    fn reset_limits(&mut self) {
+        self.has_worked = true;
         self.limiter.reached_limit = false;
         if let Some(reservation) = &mut self.limiter.reservation {
             // The instance survived the denied allocation, so a later trap is its own fault.

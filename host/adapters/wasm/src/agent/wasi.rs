@@ -63,6 +63,12 @@ impl Wasi {
         WasiHttpCtxView { hooks: outgoing, table: context.ctx().table, ctx: http }
     }
 
+    /// Sets the limits of an instance that runs this many attempts.
+    pub(super) fn scale_to(&mut self, attempts: usize, handles_max: usize) {
+        self.context.ctx().table.set_max_capacity(handles_max);
+        self.outgoing.scale_to(attempts);
+    }
+
     pub(super) fn end_work(&self) {
         self.outgoing.end_work();
     }

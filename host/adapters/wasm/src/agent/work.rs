@@ -90,6 +90,9 @@ pub enum AgentFault {
     /// The agent reported an error.
     #[error("the agent failed: {0}")]
     Failed(String),
+    /// The instance was lost to work that may not have been this task's. No attempt is charged.
+    #[error("the attempt was interrupted: {0}")]
+    Interrupted(String),
     /// The agent trapped, and its instance was dropped.
     #[error("the agent trapped and was stopped: {0}")]
     Trapped(String),
@@ -123,6 +126,7 @@ impl AgentFault {
             Self::Invalid(_) => false,
             Self::Unavailable(_)
             | Self::Failed(_)
+            | Self::Interrupted(_)
             | Self::Trapped(_)
             | Self::Deadline(_)
             | Self::BadAnswer(_)

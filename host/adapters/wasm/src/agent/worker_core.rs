@@ -17,7 +17,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use quorate_types::worker_stream::{WorkAnswer, WorkRequest};
 use quorate_types::{Digest, Time};
-use quorate_worker::{Event, Fault, Ticket, Worker};
+use quorate_worker::{Event, Fault, JobId, Ticket, Worker};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
@@ -114,7 +114,7 @@ impl<C: Core> Hosted<C> {
     }
 
     /// The core is lazy, so even a question can make it go on.
-    fn look<T>(&self, act: impl FnOnce(&mut C, Time) -> T) -> T {
+    pub(super) fn look<T>(&self, act: impl FnOnce(&mut C, Time) -> T) -> T {
         let (core, now) = &mut *self.state.lock();
         let result = act(core, *now);
 
@@ -127,7 +127,7 @@ impl<C: Core> Hosted<C> {
     pub(super) async fn drive(
         &self,
         node: &Node,
-        mut serve: impl FnMut(WorkRequest) -> Answer,
+        mut serve: impl FnMut(JobId, WorkRequest) -> Answer,
     ) -> Infallible {
         // The core has a few requests at most for each job.
         let mut in_flight = FuturesUnordered::new();
@@ -141,7 +141,7 @@ impl<C: Core> Hosted<C> {
 
                 while let Some((ticket, mut request)) = core.worker().poll_request(now) {
                     redaction::redact(&node.redactor, &mut request);
-                    let answer = serve(request).map(Reply::Answered);
+                    let answer = serve(ticket.job(), request).map(Reply::Answered);
                     in_flight.push(answer.map(move |reply| (ticket, reply)).boxed());
                 }
                 while let Some(event) = core.poll_transfer(now) {

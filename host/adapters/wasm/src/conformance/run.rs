@@ -17,7 +17,9 @@ use quorate_types::{Digest, Payload};
 
 use super::InMemoryEnv;
 use crate::agent::actions::routable;
-use crate::agent::{AgentEnv, AgentHost, AgentSettings, Completion, Grants, Level, Turn, Work};
+use crate::agent::{
+    AgentEnv, AgentHost, AgentSettings, Completion, Grants, Level, SharedFolder, Turn, Work,
+};
 use crate::compile::cache::CompileCache;
 use crate::engine::CompileMode;
 use crate::files::{AgentFiles, FileError, FileStore};
@@ -65,10 +67,8 @@ pub async fn run_agent(
     write: WriteReply,
 ) -> Result<(), String> {
     let LocalRun { component, name, grants, spec, archives, cache_dir, session } = run;
-    let cache = cache_dir.and_then(|dir| CompileCache::open(&dir).ok()).map(Arc::new);
     let class = Class::of_agent(component).map_err(|error| error_chain(&error))?;
-    let host = AgentHost::new(AgentLimits::of(class).for_slots(1), cache);
-    let host = host.map_err(|error| error_chain(&error))?.with_compile_mode(CompileMode::Parallel);
+    let host = local_host(AgentLimits::of(class), cache_dir)?;
     let agent = host.admit_named(component, grants, name).map_err(|error| error_chain(&error))?;
     agent.check_settings(spec)?;
     let settings = local_settings(spec, archives)
@@ -127,6 +127,25 @@ pub async fn run_agent(
         () = deadline => env.log(Level::Warn, "the deadline stopped the work behind the response"),
     }
     Ok(())
+}
+
+/// Lets a worker's interpreter do the job that its variables name, with folders of this machine.
+/// Needs a tokio runtime with timers.
+pub async fn run_interpreter(
+    interpreter: &[u8],
+    folders: &[SharedFolder],
+    cache_dir: Option<PathBuf>,
+    machine: Box<dyn Machine>,
+) -> Result<(), String> {
+    let limits = AgentLimits { log_lines_max: u32::MAX, ..AgentLimits::interpreted() };
+    let host = local_host(limits, cache_dir)?;
+    host.interpret(interpreter, Arc::new(InMemoryEnv::on(machine)), folders).await
+}
+
+fn local_host(limits: AgentLimits, cache_dir: Option<PathBuf>) -> Result<AgentHost, String> {
+    let cache = cache_dir.and_then(|dir| CompileCache::open(&dir).ok()).map(Arc::new);
+    let host = AgentHost::new(limits.for_slots(1), cache).map_err(|error| error_chain(&error))?;
+    Ok(host.with_compile_mode(CompileMode::Parallel))
 }
 
 /// Returns settings whose files are in the system's temporary directory.

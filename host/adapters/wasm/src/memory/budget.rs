@@ -7,18 +7,27 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 #[derive(Debug)]
 pub(crate) struct MemoryBudget {
-    bytes_max: usize,
+    bytes_max: AtomicUsize,
     taken: AtomicUsize,
 }
 
 impl MemoryBudget {
     pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self { bytes_max, taken: AtomicUsize::new(0) })
+        Arc::new(Self { bytes_max: AtomicUsize::new(bytes_max), taken: AtomicUsize::new(0) })
+    }
+
+    fn limit(&self) -> usize {
+        self.bytes_max.load(Ordering::Relaxed)
+    }
+
+    /// Changes the limit for later reservations.
+    pub(crate) fn set_limit(&self, bytes_max: usize) {
+        self.bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
     /// Whether idle instances may keep their memory. Half of the budget is left for busy ones.
     pub(crate) fn is_half_free(&self) -> bool {
-        self.taken.load(Ordering::Relaxed) <= self.bytes_max / 2
+        self.taken.load(Ordering::Relaxed) <= self.limit() / 2
     }
 }
 
@@ -37,12 +46,17 @@ impl Reservation {
 
     /// Reserves `more` bytes. Returns false if the budget has too few left.
     pub(crate) fn take(&mut self, more: usize) -> bool {
-        let fits =
-            |taken: usize| taken.checked_add(more).filter(|sum| *sum <= self.budget.bytes_max);
+        let fits = |taken: usize| taken.checked_add(more).filter(|sum| *sum <= self.budget.limit());
         let taken = self.budget.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits);
         self.was_denied |= taken.is_err();
         self.bytes += if taken.is_ok() { more } else { 0 };
         taken.is_ok()
+    }
+
+    /// Whether a quarter of the budget would still be free after `more` bytes.
+    pub(crate) fn leaves_a_quarter(&self, more: usize) -> bool {
+        let taken = self.budget.taken.load(Ordering::Relaxed);
+        taken.saturating_add(more) <= self.budget.limit() / 4 * 3
     }
 
     /// Changes the reservation to `total`. Returns false if the budget has too little left.

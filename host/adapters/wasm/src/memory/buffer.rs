@@ -29,6 +29,10 @@ impl Buffers {
         Self { instance, node: Arc::clone(node) }
     }
 
+    pub(crate) fn set_limit(&self, bytes_max: u64) {
+        self.instance.set_limit(usize::try_from(bytes_max).unwrap_or(usize::MAX));
+    }
+
     pub(crate) fn create(&self, bytes_max: usize) -> Buffer {
         let (instance, node) = (Reservation::of(&self.instance), Reservation::of(&self.node));
         Buffer { content: Vec::new(), bytes_max, instance, node }

@@ -5,11 +5,18 @@ use wasmtime::ResourceLimiter;
 use crate::limits::ShapeLimits;
 use crate::memory::budget::Reservation;
 
+/// A guest whose request for more than this fails can go on with the memory that it has.
+const LARGE_BYTES: usize = 8 << 20;
+
 #[derive(Debug)]
 pub(crate) struct MemoryLimiter {
     memory_bytes: usize,
-    /// Limit on all memories together.
+    /// Limit on all memories together, for each attempt.
     pub(crate) memory_bytes_max: usize,
+    /// The attempts whose limits add up.
+    pub(crate) scale: usize,
+    /// Whether several attempts are running.
+    pub(crate) is_shared: bool,
     table_elements_max: usize,
     core_instances_max: usize,
     /// Set when the instance also draws on a shared budget.
@@ -23,6 +30,8 @@ impl MemoryLimiter {
         Self {
             memory_bytes: 0,
             memory_bytes_max: shape.memory_bytes_max,
+            scale: 1,
+            is_shared: false,
             table_elements_max: shape.table_elements_max as usize,
             core_instances_max: shape.core_instances_max as usize,
             reservation: None,
@@ -41,6 +50,19 @@ impl MemoryLimiter {
     pub(crate) fn memory_bytes(&self) -> usize {
         self.memory_bytes
     }
+
+    pub(crate) const fn scaled_bytes_max(&self) -> usize {
+        self.memory_bytes_max.saturating_mul(self.scale)
+    }
+
+    /// The limit of a shared instance can exceed the node's budget, so beyond the limit of one attempt
+    /// it leaves a part of that to other instances.
+    fn allows(&self, more: usize) -> bool {
+        let total = self.memory_bytes.saturating_add(more);
+        let is_spare = || self.reservation.as_ref().is_none_or(|it| it.leaves_a_quarter(more));
+
+        total <= self.memory_bytes_max || (total <= self.scaled_bytes_max() && is_spare())
+    }
 }
 
 impl ResourceLimiter for MemoryLimiter {
@@ -51,15 +73,18 @@ impl ResourceLimiter for MemoryLimiter {
         desired: usize,
         maximum: Option<usize>,
     ) -> wasmtime::Result<bool> {
-        let limit = maximum.unwrap_or(usize::MAX).min(self.memory_bytes_max);
+        let limit = maximum.unwrap_or(usize::MAX).min(self.scaled_bytes_max());
         let more = desired.saturating_sub(current);
-        let is_within_limit = self.memory_bytes + more <= self.memory_bytes_max;
+        let is_within_limit = self.allows(more);
         self.reached_limit |= !is_within_limit;
         let fits = desired <= limit
             && is_within_limit
             && self.reservation.as_mut().is_none_or(|reservation| reservation.take(more));
         if fits {
             self.memory_bytes += more;
+        } else if self.is_shared && more <= LARGE_BYTES {
+            // Otherwise the error would reach whichever attempt happens to allocate next.
+            wasmtime::bail!("the memory is exhausted");
         }
         Ok(fits)
     }

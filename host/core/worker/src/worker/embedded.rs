@@ -80,9 +80,14 @@ impl Worker {
         self.net.is_none()
     }
 
-    /// Whether anything is left of any job, if only a handler that has yet to stop.
-    pub fn has_jobs(&self) -> bool {
-        !self.jobs.is_empty()
+    /// The number of jobs of which anything is left, if only a handler that has yet to stop.
+    pub fn job_count(&self) -> usize {
+        self.jobs.len()
+    }
+
+    /// Whether anything is left of a job.
+    pub fn has_job(&self, job: JobId) -> bool {
+        self.jobs.get(job).is_some()
     }
 
     /// Whether a job has not ended for the cluster.

@@ -4,6 +4,7 @@
 //! pool. If later versions exceed it, idle instances are evicted, and work that still finds no
 //! capacity is retried.
 
+mod idle;
 mod source;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,11 +23,12 @@ use quorate_wasm::agent::actions::routable;
 use quorate_wasm::agent::{Completion, Turn};
 use quorate_wasm::files::{AgentFiles, FileStore};
 use quorate_wasm::{
-    AgentComponent, AgentFault, AgentHosts, AgentInstance, AgentSettings, Grant, Grants, Level,
-    LogLimit, Work, WorkKind, builtin,
+    AgentComponent, AgentFault, AgentHosts, AgentInstance, AgentSettings, Grant, Grants,
+    IMPORT_TIMEOUT_MS, Level, LogLimit, Work, WorkKind, builtin,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use self::idle::{Identity, Idle};
 use crate::config::AgentSection;
 use crate::plugins::agent_env::{ActionLimits, AgentEnvironment, Role, SharedEnv};
 use crate::plugins::agent_logs::AgentLogs;
@@ -96,36 +98,6 @@ pub(crate) struct HostedAgent {
     /// One permit per instance.
     free: Arc<Semaphore>,
     idle: Mutex<Idle>,
-}
-
-/// The version, incarnation and role that an instance was started with.
-type Identity = (Digest, Incarnation, Option<Role>);
-
-/// Idle instances. They are dropped when their identity changes.
-#[derive(Default)]
-struct Idle {
-    of: Identity,
-    instances: Vec<AgentInstance>,
-}
-
-impl Idle {
-    fn take(&mut self, of: &Identity) -> Option<AgentInstance> {
-        if self.of != *of {
-            *self = Self { of: of.clone(), instances: Vec::new() };
-        }
-        self.instances.pop()
-    }
-
-    fn give_back(&mut self, of: &Identity, instance: AgentInstance) {
-        if self.of == *of {
-            self.instances.push(instance);
-        }
-    }
-
-    fn count_in_pool_of(&self, component: &AgentComponent) -> usize {
-        let shares = |one: &&AgentInstance| one.component().shares_instance_pool(component);
-        self.instances.iter().filter(shares).count()
-    }
 }
 
 pub(crate) fn granted(manifest: &Manifest) -> Grants {
@@ -373,7 +345,8 @@ impl HostedAgent {
         component: &Arc<AgentComponent>,
     ) -> Result<(), AgentFault> {
         let mut instance = self.instantiate(component, None, Incarnation::default());
-        instance.ready(READY_TIMEOUT_MS).await.map_err(|fault| self.noted(fault))
+        let timeout_ms = if component.is_source() { IMPORT_TIMEOUT_MS } else { READY_TIMEOUT_MS };
+        instance.ready(timeout_ms).await.map_err(|fault| self.noted(fault))
     }
 
     /// Adds a crash to the agent's log lines.
@@ -390,12 +363,27 @@ impl HostedAgent {
         role: Option<Role>,
         incarnation: Incarnation,
     ) -> AgentInstance {
-        let seed = u64::from_le_bytes(entropy());
-        let env = AgentEnvironment { role, incarnation, ..self.env.clone() };
-        component
-            .start(Arc::new(env), seed)
-            .with_settings(Arc::clone(&self.settings))
-            .with_log_limit(self.log.clone())
+        self.factory(component, role, incarnation)()
+    }
+
+    /// Returns a function that creates instances, and does not keep this agent alive.
+    fn factory(
+        &self,
+        component: &Arc<AgentComponent>,
+        role: Option<Role>,
+        incarnation: Incarnation,
+    ) -> impl Fn() -> AgentInstance + use<> {
+        let component = Arc::clone(component);
+        let env = Arc::new(AgentEnvironment { role, incarnation, ..self.env.clone() });
+        let settings = Arc::clone(&self.settings);
+        let log = self.log.clone();
+
+        move || {
+            component
+                .start(Arc::clone(&env) as _, u64::from_le_bytes(entropy()))
+                .with_settings(Arc::clone(&settings))
+                .with_log_limit(log.clone())
+        }
     }
 
     fn idle(&self) -> MutexGuard<'_, Idle> {
@@ -449,11 +437,7 @@ pub(crate) fn check_slots(slots: u32, others: u32, limit: u32) -> Result<(), Str
 /// Evicts an idle instance in the component's pool from the agent with the most; false if none.
 pub(crate) fn evict_idle(all: &[Arc<HostedAgent>], component: &AgentComponent) -> bool {
     let idlest = all.iter().max_by_key(|agent| agent.idle().count_in_pool_of(component));
-    let gone = idlest.and_then(|agent| {
-        let mut idle = agent.idle();
-        if idle.count_in_pool_of(component) > 0 { idle.instances.pop() } else { None }
-    });
-    gone.is_some()
+    idlest.is_some_and(|agent| agent.idle().evict_for(component))
 }
 
 fn role_of(order: &WorkOrder) -> Option<Role> {
@@ -481,6 +465,7 @@ pub(crate) fn fault_of(fault: &AgentFault) -> WorkFailure {
     let retry_after = match fault {
         AgentFault::NoSpace(_) => Some(NO_SPACE_RETRY_DELAY),
         AgentFault::Full => Some(FULL_RETRY_DELAY),
+        AgentFault::Interrupted(_) => Some(Duration::ZERO),
         AgentFault::Unavailable(ms) => Some(Duration::from_millis(DEFER_MS_MAX.min(*ms))),
         AgentFault::Invalid(_)
         | AgentFault::Failed(_)

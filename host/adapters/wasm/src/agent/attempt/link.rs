@@ -234,7 +234,7 @@ impl Core for Layer {
 
 impl Server {
     async fn drive(self: Arc<Self>, core: Arc<Hosted<Layer>>) -> Infallible {
-        core.drive(&self.node, |request| self.serve(request)).await
+        core.drive(&self.node, |_job, request| self.serve(request)).await
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the node checks every other request")]

@@ -4,150 +4,191 @@
 //! cancellation does not drop it at once. The guest is told, and has some time to return.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_types::Payload;
-use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::progress::{Listener, ReadPosition};
-use quorate_types::view::LeaseGrant;
 use tokio::sync::watch;
 use tokio::time::sleep;
+use wasmtime::{UpdateDeadline, bail};
 
-use super::{AgentInstance, LiveInstance};
+use super::{AgentInstance, LiveInstance, fault_of_trap};
+use crate::agent::bindings::exports::quorate::agent::working;
 use crate::agent::env::Level;
 use crate::agent::gateway::CurrentWork;
 use crate::agent::output::{Output, Relay};
+use crate::agent::process::{CANCEL_GRACE, Outcome, Process, Subject, stuck};
 use crate::agent::program::relayed;
-use crate::agent::source_worker::Job;
+use crate::agent::shape::Entry;
+use crate::agent::state::AgentState;
 use crate::agent::work::{AgentFault, Work, WorkKind};
+use crate::limits::Slice;
 
-/// The time in which the handler of cancelled work must return, or lose its instance.
-const CANCEL_GRACE: Duration = Duration::from_secs(5);
+/// The end of an instance that still had attempts.
+pub(super) struct Crash {
+    fault: AgentFault,
+    /// Whether more than one handler may have been running, so that the culprit is unknown.
+    was_shared: bool,
+}
+
+impl Crash {
+    pub(super) fn fault_of(&self, subject: Subject) -> AgentFault {
+        // The guest's last words may be about another caller's work, so they go only to the log.
+        let reason =
+            "its instance has crashed while it ran several attempts; see `quorate agent logs`";
+
+        match subject {
+            _ if !self.was_shared || self.fault == AgentFault::OutOfMemory => self.fault.clone(),
+            Subject::Task(_task) => AgentFault::Interrupted(reason.to_owned()),
+            // Only its caller may repeat a call that has started.
+            Subject::Call(_trace) => AgentFault::Failed(reason.to_owned()),
+        }
+    }
+}
 
 impl AgentInstance {
-    /// Runs a call, or a task with its `lease`. `wanted` closes when the work is cancelled. The
-    /// result of a task is empty, because its end has been reported.
-    ///
-    /// Unless the component imports the core, a task's input must be its lease in JSON.
-    pub async fn run_worker(
+    /// The core of an instance that has started.
+    pub(super) fn process(&self) -> Result<Arc<Process>, AgentFault> {
+        let Some(instance) = &self.instance else { unreachable!("the instance has started") };
+        let process = instance.store.data().process();
+        process.cloned().map_err(|error| AgentFault::Failed(error.to_string()))
+    }
+
+    /// Runs the guest until its core has no jobs, and retains the instance if it can take more.
+    pub(super) async fn serve(&mut self, process: &Process) -> Option<Crash> {
+        let _hold = self.component.shared.hold();
+        let Some(mut instance) = self.instance.take() else { unreachable!("it has started") };
+
+        // The guest yields after each time slice, so one task serves both.
+        let handled = tokio::select! {
+            biased;
+            handled = run_guest(&mut instance) => handled,
+            () = process.drive() => return None,
+        };
+
+        let state = instance.store.data_mut();
+        let fault = match handled {
+            Ok(()) if process.is_idle() => {
+                state.end_work();
+                let is_usable = !process.is_retired() && state.shrink() && !state.is_leaking();
+                self.instance = is_usable.then_some(instance);
+                return None;
+            }
+            Ok(()) => AgentFault::Failed("the guest has returned before the end of its job".into()),
+            Err(error) => as_failure(fault_of_trap(state, &error)),
+        };
+
+        self.env.log(Level::Error, &fault.to_string());
+        process.finish_ended();
+        Some(Crash { fault, was_shared: process.job_count() > 1 })
+    }
+
+    /// Runs work on a deployment that release 0.1.0 has stored, whose library uses the gateway's routes.
+    /// A task's input is its lease in JSON, and its result is empty, because its end has been reported.
+    /// `wanted` closes when the work is cancelled.
+    pub async fn run_old_library(
         &mut self,
         work: Work,
-        lease: Option<LeaseGrant>,
-        (listener, position): (Listener, ReadPosition),
-        wanted: watch::Receiver<()>,
+        reader: (Listener, ReadPosition),
+        mut wanted: watch::Receiver<()>,
     ) -> Result<Payload, AgentFault> {
         let _hold = self.component.shared.hold();
         let instance = match self.instance.take() {
             Some(instance) => instance,
             None => Box::pin(self.start_instance()).await?,
         };
-        let output = (work.kind == WorkKind::Call).then(|| reply_stream(&instance));
 
-        let mut result = Payload::default();
-        let handled = async {
-            let output = output.clone();
-            let handled = if self.component.imports_core() {
-                self.run_on_core(instance, work, lease, output, wanted).await
-            } else {
-                self.run_old_library(instance, work, output, wanted).await
-            };
-
-            // The other attempts have instances of their own, so no restart would help them.
-            if let Err(AgentFault::Trapped(reason)) = handled {
-                return Err(AgentFault::Failed(reason));
-            }
-            result = handled?;
-            Ok(())
-        };
-        let Some(output) = &output else { return handled.await.map(|()| result) };
-
-        relayed(handled, Relay::new(output, listener, Some(position))).await?;
-        // Parts that the relay has not begun to send travel with the result.
-        match result {
-            Payload::Inline(rest) => Ok(Payload::Inline([output.take(), rest].concat().into())),
-            Payload::Blob { .. } => Err(AgentFault::BadAnswer("a blob as a reply".to_owned())),
-        }
-    }
-
-    async fn run_on_core(
-        &mut self,
-        mut instance: LiveInstance,
-        work: Work,
-        lease: Option<LeaseGrant>,
-        output: Option<Arc<Output>>,
-        wanted: watch::Receiver<()>,
-    ) -> Result<Payload, AgentFault> {
-        let job = Job::accept(instance.store.data_mut(), &work, lease, output)?;
-        let work = Work { input: Payload::default(), ..work };
-        let abandoned = async {
-            job.ended().await;
-            sleep(CANCEL_GRACE).await;
-        };
-
-        // The guest yields after each time slice, so one task serves both.
-        let handled = tokio::select! {
-            biased;
-            handled = self.work(instance, work, None, None) => handled,
-            never = job.drive(wanted) => match never {},
-            () = abandoned => Err(stuck()),
-        };
-
-        if !job.leaves_core_usable() {
-            self.instance = None;
-        }
-        match handled {
-            Err(fault) if !job.has_outcome() => Err(fault),
-            // The job's outcome stands, whatever has happened to the instance since.
-            Err(fault) => {
-                self.env.log(Level::Error, &fault.to_string());
-                job.take_outcome()
-            }
-            Ok(_empty) => job.take_outcome(),
-        }
-    }
-
-    /// Runs the library of release 0.1.0, which uses the gateway's routes.
-    async fn run_old_library(
-        &mut self,
-        instance: LiveInstance,
-        work: Work,
-        output: Option<Arc<Output>>,
-        mut wanted: watch::Receiver<()>,
-    ) -> Result<Payload, AgentFault> {
-        let gateway = instance.store.data().gateway.clone();
+        let state = instance.store.data();
+        let output = (work.kind == WorkKind::Call).then(|| Output::of_reply(&state.buffers));
+        let gateway = state.gateway.clone();
         let gateway = gateway.ok_or_else(|| AgentFault::Start("it has no source".to_owned()))?;
 
         let (notify, notices) = watch::channel(());
         let task = work.lease.map(|(task, _token)| task);
-        gateway.set_work(Some(CurrentWork { task, output, wanted: notices }));
+        gateway.set_work(Some(CurrentWork { task, output: output.clone(), wanted: notices }));
 
         let abandoned = async {
             wanted.changed().await.ok();
             drop(notify);
             sleep(CANCEL_GRACE).await;
         };
-        let result = tokio::select! {
-            biased;
-            result = self.work(instance, work, None, None) => result,
-            () = abandoned => Err(stuck()),
+        let handled = async {
+            tokio::select! {
+                biased;
+                result = self.work(instance, work, None, None) => result.map_err(as_failure),
+                () = abandoned => Err(stuck()),
+            }
         };
 
+        let result = streamed(handled, output, reader).await;
         gateway.set_work(None);
         result
     }
 }
 
-fn reply_stream(instance: &LiveInstance) -> Arc<Output> {
-    let limit = usize::try_from(BLOB_BYTES_MAX).unwrap_or(usize::MAX);
-    let output = Output::new(instance.store.data().buffers.create(limit));
+async fn run_guest(instance: &mut LiveInstance) -> wasmtime::Result<()> {
+    let LiveInstance { store, entry: Entry::Working(agent) } = instance else {
+        unreachable!("only a component with `working` has source")
+    };
 
-    output.start_stream(None);
-    Arc::new(output)
+    store.data_mut().start_serving();
+    if let Slice::Time(_) = store.data().limits.slice {
+        // The previous slice may have ended while the instance was idle.
+        store.set_epoch_deadline(1);
+        store.epoch_deadline_callback(|mut store| on_slice_ended(store.data_mut()));
+    }
+
+    // The jobs come from the core, and their outcomes go there.
+    let ignored = working::Work {
+        kind: working::Kind::Task,
+        id: String::new(),
+        attempt: 0,
+        capability: String::new(),
+        content_type: String::new(),
+        input: working::Payload::Inline(Vec::new()),
+        trace: String::new(),
+    };
+    loop {
+        let answer = agent.quorate_agent_working().call_handle(&mut *store, &ignored).await?;
+        if !matches!(answer, Ok(working::Payload::Inline(goes_on)) if !goes_on.is_empty()) {
+            return Ok(());
+        }
+    }
 }
 
-fn stuck() -> AgentFault {
-    AgentFault::Failed(format!(
-        "the handler still ran {} s after its work had ended, so its instance was stopped",
-        CANCEL_GRACE.as_secs()
-    ))
+/// Stops a guest that has kept several attempts from running for too long. One that has a single
+/// attempt may compute until that attempt's timeout.
+fn on_slice_ended(state: &mut AgentState) -> wasmtime::Result<UpdateDeadline> {
+    state.busy_slices = state.busy_slices.saturating_add(1);
+
+    if state.busy_slices > state.limits.busy_slices_max && state.process()?.job_count() > 1 {
+        bail!("a handler has computed for too long without letting the other attempts run");
+    }
+    Ok(UpdateDeadline::Yield(1))
+}
+
+/// A trap is no crash of the replica, because a restart would not help the other instances.
+fn as_failure(fault: AgentFault) -> AgentFault {
+    if let AgentFault::Trapped(reason) = fault { AgentFault::Failed(reason) } else { fault }
+}
+
+/// Waits for the outcome of a task, or of a call while its `output` goes to the reader.
+pub(super) async fn streamed(
+    outcome: impl Future<Output = Outcome>,
+    output: Option<Arc<Output>>,
+    (listener, position): (Listener, ReadPosition),
+) -> Outcome {
+    let Some(output) = output else { return outcome.await };
+
+    let mut result = Payload::default();
+    let handled = async {
+        result = outcome.await?;
+        Ok(())
+    };
+    relayed(handled, Relay::new(&output, listener, Some(position))).await?;
+
+    // Parts that the relay has not begun to send travel with the result.
+    match result {
+        Payload::Inline(rest) => Ok(Payload::Inline([output.take(), rest].concat().into())),
+        Payload::Blob { .. } => Err(AgentFault::BadAnswer("a blob as a reply".to_owned())),
+    }
 }

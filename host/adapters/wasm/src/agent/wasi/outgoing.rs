@@ -31,7 +31,7 @@ use crate::agent::gateway::{CurrentWork, Gateway};
 use crate::agent::grants::{Grant, Grants};
 use crate::memory::buffer::{Buffer, BufferError, Buffers};
 
-/// Requests of one instance that await the heads of their responses; further ones wait.
+/// Requests of one attempt that await the heads of their responses; further ones wait.
 const REQUESTS_MAX: usize = 32;
 
 /// A body that nobody reads holds two chunks, which no budget counts.
@@ -57,6 +57,8 @@ pub(in crate::agent) struct Outgoing {
     /// Changes at the end of each work item, and closes with the instance.
     work: watch::Sender<()>,
     pub(super) deadlocks: DeadlockDetector,
+    /// The attempts for which the client has permits.
+    scale: usize,
 }
 
 struct Client {
@@ -88,7 +90,14 @@ impl Outgoing {
             client: Arc::new(client),
             work: watch::Sender::new(()),
             deadlocks: DeadlockDetector::default(),
+            scale: 1,
         }
+    }
+
+    /// Admits the requests of this many attempts from now on.
+    pub(super) fn scale_to(&mut self, attempts: usize) {
+        self.client.in_flight.add_permits(attempts.saturating_sub(self.scale) * REQUESTS_MAX);
+        self.scale = self.scale.max(attempts);
     }
 
     pub(super) fn end_work(&self) {

@@ -24,6 +24,7 @@ pub(super) fn link(linker: &mut Linker<AgentState>) -> wasmtime::Result<()> {
     let mut poll = linker.instance(&format!("wasi:io/poll@{VERSION}"))?;
     poll.func_wrap_async("[method]pollable.block", |mut store, (pollable,): (Pollable,)| {
         Box::new(async move {
+            store.data_mut().busy_slices = 0;
             store.data_mut().wasi().announce_wait([pollable.rep()]);
             let table = store.data_mut().http().table;
             table.block(pollable).await
@@ -31,6 +32,7 @@ pub(super) fn link(linker: &mut Linker<AgentState>) -> wasmtime::Result<()> {
     })?;
     poll.func_wrap_async("poll", |mut store, (pollables,): (Vec<Pollable>,)| {
         Box::new(async move {
+            store.data_mut().busy_slices = 0;
             store.data_mut().wasi().announce_wait(pollables.iter().map(Resource::rep));
             let table = store.data_mut().http().table;
             Ok((table.poll(pollables).await?,))

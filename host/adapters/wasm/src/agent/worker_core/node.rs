@@ -10,13 +10,14 @@ use quorate_types::worker_stream::{StateSource, WorkAnswer, WorkRequest};
 use quorate_types::{Digest, RequestError, TaskId};
 use quorate_worker::Fault;
 
-use crate::agent::env::AgentEnv;
+use crate::agent::env::{AgentEnv, Level};
 use crate::agent::grants::{Grant, Grants};
 use crate::agent::redact::Redactor;
 use crate::memory::buffer::{Buffer, BufferError, Buffers};
 
 pub(in crate::agent) type Answer = ReplyFuture<Result<WorkAnswer, Fault>>;
 
+#[derive(Clone)]
 pub(in crate::agent) struct Node {
     pub(in crate::agent) env: Arc<dyn AgentEnv>,
     pub(in crate::agent) grants: Grants,
@@ -35,6 +36,13 @@ impl Node {
 
         let answer = self.env.serve(request);
         Box::pin(async { answer.await.map_err(Fault::Refused) })
+    }
+
+    pub(in crate::agent) fn log_error(&self, task: Option<TaskId>, text: &str) {
+        match task {
+            Some(task) => self.env.log_for_task(task, Level::Error, text),
+            None => self.env.log(Level::Error, text),
+        }
     }
 
     /// The blob counts against the instance's memory for as long as the core holds it.

@@ -1,22 +1,32 @@
 //! Runs the work of a worker from source.
 //!
 //! Its instances outlive cancelled work, so each attempt runs in a task of its own that holds the
-//! slot. One replica serves several versions, whose idle instances share its slots.
+//! slot. One replica serves several versions, which share its slots.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_kernel::WorkOrder;
 use quorate_types::progress::{AgentUpdate, Listener, ReadPosition};
+use quorate_types::view::LeaseGrant;
 use quorate_types::{Digest, Payload};
 use quorate_wasm::agent::Completion;
-use quorate_wasm::{AgentComponent, AgentFault, AgentInstance, Level};
+use quorate_wasm::{AgentComponent, AgentFault, Level, Work, WorkerPool};
 use tokio::sync::{Notify, watch};
 
-use super::{HostedAgent, Identity, Idle, role_of, work_of};
+use super::{HostedAgent, Identity, role_of, work_of};
 
 /// The delay of work that arrives before the node's API is ready.
 const STARTING_RETRY_MS: u64 = 100;
+
+struct Attempt {
+    component: Arc<AgentComponent>,
+    of: Identity,
+    work: Work,
+    reader: (Listener, ReadPosition),
+    /// Closes when the work is cancelled.
+    wanted: watch::Receiver<()>,
+}
 
 impl HostedAgent {
     /// Like [`Self::work`]. A task that has reported its end never returns: the node cancels it once
@@ -46,29 +56,13 @@ impl HostedAgent {
         let (_cancel_on_drop, wanted) = watch::channel(());
         let attempt = tokio::spawn(async move {
             let _permit = permit;
-            let waiting = self.idle().take_version(&of, &component, self.free.available_permits());
-            let mut instance = match self.ready(&component, waiting, &of, evict).await {
-                Ok(instance) => instance,
-                // The code may fail only for now, and the running attempts must not be restarted.
-                Err(AgentFault::Start(reason)) => return Err(AgentFault::Failed(reason)),
-                Err(fault) => return Err(fault),
-            };
+            let attempt = Attempt { component, of, work, reader: (listener, position), wanted };
 
-            let mut result = Ok(Payload::default());
-            if wanted.has_changed().is_ok() {
-                // The notification fails only if the node is stopping.
-                listener(AgentUpdate::Started).ok();
-                result = instance.run_worker(work, lease, (listener, position), wanted).await;
+            if attempt.component.imports_core() {
+                self.run_on_core(attempt, lease, evict).await
+            } else {
+                self.run_old_library(attempt, evict).await
             }
-            if let (Err(AgentFault::Failed(reason)), false) = (&result, instance.is_running()) {
-                self.env.log.keep(Level::Error, reason);
-            }
-
-            let is_served = self.versions.get(&component.digest()).is_some();
-            if is_served && !self.fresh && component.may_keep_idle() {
-                self.idle().give_back(&of, instance);
-            }
-            result
         });
 
         let result = attempt.await.map_err(|error| AgentFault::Trapped(error.to_string()))??;
@@ -76,6 +70,60 @@ impl HostedAgent {
             return std::future::pending().await;
         }
         Ok(Completion { result, effects: None })
+    }
+
+    async fn run_on_core(
+        &self,
+        Attempt { component, of, work, reader, wanted }: Attempt,
+        lease: Option<LeaseGrant>,
+        evict: impl Fn(&AgentComponent) -> bool,
+    ) -> Result<Payload, AgentFault> {
+        let (_version, incarnation, role) = &of;
+        let create =
+            || WorkerPool::new(self.factory(&component, role.clone(), *incarnation), self.fresh);
+        let pool = self.idle().pool_of(&of, &component, create);
+
+        let result = pool.run(work, lease, reader, wanted).await;
+        if self.versions.get(&component.digest()).is_none() {
+            self.drop_instances_of(&[component.digest()]);
+        }
+
+        // The work has not started, and the kernel delivers it again.
+        if result == Err(AgentFault::Full) {
+            evict(&component);
+        }
+        result
+    }
+
+    /// Runs a deployment that release 0.1.0 has stored, which needs an instance for each attempt.
+    async fn run_old_library(
+        &self,
+        Attempt { component, of, work, reader, wanted }: Attempt,
+        evict: impl Fn(&AgentComponent) -> bool,
+    ) -> Result<Payload, AgentFault> {
+        let waiting = self.idle().take_version(&of, &component, self.free.available_permits());
+        let mut instance = match self.ready(&component, waiting, &of, evict).await {
+            Ok(instance) => instance,
+            // The code may fail only for now, and the running attempts must not be restarted.
+            Err(AgentFault::Start(reason)) => return Err(AgentFault::Failed(reason)),
+            Err(fault) => return Err(fault),
+        };
+
+        let mut result = Ok(Payload::default());
+        if wanted.has_changed().is_ok() {
+            // The notification fails only if the node is stopping.
+            reader.0(AgentUpdate::Started).ok();
+            result = instance.run_old_library(work, reader, wanted).await;
+        }
+        if let (Err(AgentFault::Failed(reason)), false) = (&result, instance.is_running()) {
+            self.env.log.keep(Level::Error, reason);
+        }
+
+        let is_served = self.versions.get(&component.digest()).is_some();
+        if is_served && !self.fresh && component.may_keep_idle() {
+            self.idle().give_back(&of, instance);
+        }
+        result
     }
 
     /// Loads the code once, up to its first request, and lets it have no effect.
@@ -105,30 +153,6 @@ impl HostedAgent {
 
     /// Drops the idle instances of these versions.
     pub(crate) fn drop_instances_of(&self, versions: &[Digest]) {
-        self.idle().instances.retain(|it| !versions.contains(&it.component().digest()));
-    }
-}
-
-impl Idle {
-    /// Takes an instance of one version. Without one, it makes space for a new instance, so that
-    /// no more are idle than there are `free_slots`.
-    fn take_version(
-        &mut self,
-        of: &Identity,
-        component: &Arc<AgentComponent>,
-        free_slots: usize,
-    ) -> Option<AgentInstance> {
-        if self.of != *of {
-            *self = Self { of: of.clone(), instances: Vec::new() };
-        }
-
-        let is_same = |instance: &AgentInstance| Arc::ptr_eq(instance.component(), component);
-        if let Some(index) = self.instances.iter().rposition(is_same) {
-            return Some(self.instances.remove(index));
-        }
-        if self.instances.len() > free_slots {
-            self.instances.remove(0);
-        }
-        None
+        self.idle().drop_versions(versions);
     }
 }

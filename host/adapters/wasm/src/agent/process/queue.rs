@@ -1,0 +1,155 @@
+//! The attempts of one version that wait for an instance. Each holds a slot, which bounds them.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate_types::view::LeaseGrant;
+use quorate_types::{TaskId, TraceId};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
+
+use super::Assigned;
+use crate::agent::work::{AgentFault, Work};
+
+/// Names the work that an attempt has in common with its retries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::agent) enum Subject {
+    Task(TaskId),
+    Call(TraceId),
+}
+
+impl Subject {
+    pub(in crate::agent) const fn task(self) -> Option<TaskId> {
+        match self {
+            Self::Task(task) => Some(task),
+            Self::Call(_trace) => None,
+        }
+    }
+}
+
+pub(in crate::agent) struct Waiting {
+    pub(in crate::agent) work: Work,
+    /// Absent for a call.
+    pub(in crate::agent) lease: Option<LeaseGrant>,
+    pub(in crate::agent) taken: oneshot::Sender<Result<Assigned, AgentFault>>,
+    pub(in crate::agent) queued_at: Instant,
+}
+
+impl Waiting {
+    pub(in crate::agent) fn subject(&self) -> Subject {
+        let task = self.lease.as_ref().map(|grant| grant.lease.task);
+        task.map_or(Subject::Call(self.work.trace), Subject::Task)
+    }
+
+    /// Whether one of these capabilities may serve it.
+    fn is_for_any(&self, capabilities: &BTreeSet<String>) -> bool {
+        if self.work.capability.is_empty() {
+            return !capabilities.is_empty();
+        }
+
+        let mut further = self.lease.iter().flat_map(|grant| &grant.spec.capabilities);
+        capabilities.contains(&self.work.capability)
+            || further.any(|name| capabilities.contains(name))
+    }
+}
+
+#[derive(Default)]
+pub(in crate::agent) struct Queue {
+    lines: Mutex<Lines>,
+    has_arrival: Notify,
+}
+
+#[derive(Default)]
+struct Lines {
+    /// The attempts that need an instance each.
+    alone: VecDeque<Waiting>,
+    shared: VecDeque<Waiting>,
+    /// Unknown until the first instance has loaded the code.
+    isolated: Option<BTreeSet<String>>,
+    /// The last time at which an instance has taken from `shared`.
+    taken_at: Option<Instant>,
+}
+
+impl Lines {
+    fn push(&mut self, waiting: Waiting, is_alone: bool) {
+        let is_isolated = self.isolated.as_ref().is_some_and(|names| waiting.is_for_any(names));
+        if is_alone || is_isolated {
+            self.alone.push_back(waiting);
+        } else {
+            self.shared.push_back(waiting);
+        }
+    }
+}
+
+impl Queue {
+    pub(in crate::agent) fn push(&self, waiting: Waiting, is_alone: bool) {
+        self.lines.lock().push(waiting, is_alone);
+        self.has_arrival.notify_waiters();
+    }
+
+    /// Learns which capabilities need an instance for each attempt.
+    pub(in crate::agent) fn isolate(&self, capabilities: &BTreeSet<String>) {
+        let mut lines = self.lines.lock();
+        if lines.isolated.is_some() {
+            return;
+        }
+
+        lines.isolated = Some(capabilities.clone());
+        for waiting in std::mem::take(&mut lines.shared) {
+            lines.push(waiting, false);
+        }
+    }
+
+    pub(in crate::agent) fn remove_cancelled(&self) {
+        let mut lines = self.lines.lock();
+        lines.alone.retain(|waiting| !waiting.taken.is_closed());
+        lines.shared.retain(|waiting| !waiting.taken.is_closed());
+    }
+
+    /// Takes the attempt that has waited longest, and tells whether it must run alone.
+    pub(in crate::agent) fn take_oldest(&self) -> Option<(Waiting, bool)> {
+        let mut lines = self.lines.lock();
+        let is_alone = match (lines.alone.front(), lines.shared.front()) {
+            (Some(alone), Some(shared)) => alone.queued_at <= shared.queued_at,
+            (alone, _shared) => alone.is_some(),
+        };
+        if is_alone {
+            return Some((lines.alone.pop_front()?, true));
+        }
+
+        lines.taken_at = Some(Instant::now());
+        Some((lines.shared.pop_front()?, false))
+    }
+
+    pub(super) fn take_shared(&self, count_max: usize) -> Vec<Waiting> {
+        let mut lines = self.lines.lock();
+        let count = lines.shared.len().min(count_max);
+        if count > 0 {
+            lines.taken_at = Some(Instant::now());
+        }
+        lines.shared.drain(..count).collect()
+    }
+
+    /// Waits until there is an attempt that may share an instance.
+    pub(super) async fn has_shared(&self) {
+        loop {
+            let arrival = self.has_arrival.notified();
+            if !self.lines.lock().shared.is_empty() {
+                return;
+            }
+            arrival.await;
+        }
+    }
+
+    pub(in crate::agent) fn alone_count(&self) -> usize {
+        self.lines.lock().alone.len()
+    }
+
+    /// The time for which attempts that may share an instance have waited, without any being taken.
+    pub(in crate::agent) fn stalled_for(&self) -> Option<Duration> {
+        let lines = self.lines.lock();
+        let queued_at = lines.shared.front()?.queued_at;
+        Some(lines.taken_at.map_or(queued_at, |taken_at| taken_at.max(queued_at)).elapsed())
+    }
+}
