@@ -48,7 +48,7 @@ pub(crate) struct MountArg {
 }
 
 impl MountArg {
-    fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
         let (pair, is_writable) = match text.rsplit_once(':') {
             Some((pair, mode)) if mode.eq_ignore_ascii_case("rw") => (pair, true),
             Some((pair, mode)) if mode.eq_ignore_ascii_case("ro") => (pair, false),

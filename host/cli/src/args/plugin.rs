@@ -8,7 +8,7 @@ use quorate_node::Grant;
 use quorate_registry::Registry;
 use quorate_types::plugin::{PublisherKey, Version};
 
-use super::instance::InstanceArgs;
+use super::instance::{InstanceArgs, MountArg};
 use super::strings::{self, Key, Name, Pattern, Sensitive, Setting, Text};
 use super::value::{self, MILLISECOND, Members};
 use crate::plugin::PluginRef;
@@ -48,6 +48,9 @@ Examples:
   quorate plugin run my-agent.wasm --input hello
   quorate plugin run my-agent.wasm --file page.html --env MODE=fast --http example.org")]
     Run(Box<RunArgs>),
+    /// Run a worker's interpreter on this machine, for the scripts that prepare a deploy.
+    #[command(hide = true)]
+    Interpret(InterpretArgs),
     /// Check a component against its interface contract and the node's limits. Exits 7 on failure.
     #[command(after_help = "\
 Examples:
@@ -121,6 +124,19 @@ Example:
     /// List the publishers that the cluster trusts.
     #[command(after_help = "Example:\n  quorate plugin publishers")]
     Publishers,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct InterpretArgs {
+    /// The interpreter.
+    #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub(crate) component: PathBuf,
+    /// Folder that the interpreter sees, and with `:rw` may change. Repeatable.
+    #[arg(long = "folder", value_name = "FOLDER:PATH[:rw]", value_parser = MountArg::parse)]
+    pub(crate) folders: Vec<MountArg>,
+    /// Host to which the interpreter may send HTTP requests. Repeatable.
+    #[arg(long, value_name = "HOST")]
+    pub(crate) http: Vec<Pattern>,
 }
 
 #[derive(Debug, Args)]

@@ -2,6 +2,7 @@
 
 pub(crate) mod catalog;
 mod check;
+mod interpret;
 mod registry;
 mod run;
 mod sign;
@@ -24,6 +25,7 @@ use crate::args::plugin::{
 use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
 use crate::output::{Output, Table, notice, quote};
+use crate::plugin::parts::stored_digest;
 use crate::plugin::project::Project;
 use crate::plugin::source;
 use crate::plugin::{PluginRef, build, read};
@@ -52,7 +54,7 @@ pub(crate) fn run(
             };
             let component = read(&file)?;
             let built =
-                BuildReport { bytes: component.len(), digest: Digest::of(&component), file };
+                BuildReport { bytes: component.len(), digest: stored_digest(&component), file };
             output.item(&built, |built| {
                 let mut table = Table::fields();
                 table.field("file", built.file.display());
@@ -80,6 +82,7 @@ pub(crate) fn run(
             bench(args, output)
         }
         PluginCommand::Run(args) => run::run(args, output),
+        PluginCommand::Interpret(args) => interpret::run(args),
         PluginCommand::Sign(args) => sign::sign(args, output),
         PluginCommand::Inspect(args) => sign::inspect(args, output),
         PluginCommand::Push(_)
@@ -129,6 +132,7 @@ async fn run_online(cmd: &PluginCommand, client: &Client, output: Output) -> any
         | PluginCommand::Test(_)
         | PluginCommand::Check(_)
         | PluginCommand::Run(_)
+        | PluginCommand::Interpret(_)
         | PluginCommand::Bench(_)
         | PluginCommand::Sign(_)
         | PluginCommand::Inspect(_) => unreachable!("these subcommands run offline"),
@@ -138,7 +142,7 @@ async fn run_online(cmd: &PluginCommand, client: &Client, output: Output) -> any
 
 /// Writes the component of a worker beside its source, for example in order to sign it.
 fn build_source(entry: &Path) -> anyhow::Result<PathBuf> {
-    let component = source::Worker::new(entry, None).build()?;
+    let component = source::Worker::new(entry, None).build()?.join()?;
     let file = entry.with_extension("wasm");
     std::fs::write(&file, component).with_context(|| format!("cannot write {}", file.display()))?;
     Ok(file)
