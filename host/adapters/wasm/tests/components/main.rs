@@ -20,10 +20,13 @@ mod failure;
 mod fallback;
 mod files;
 mod hostile;
+mod layers;
 mod metrics;
 mod passthrough;
 mod programs;
 mod routing_builtins;
+mod shared_instances;
+mod source_worker;
 mod wasi;
 mod worker_core;
 

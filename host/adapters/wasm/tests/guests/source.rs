@@ -5,24 +5,28 @@ use std::fmt::Write as _;
 use super::{agent_core, package, wit, wrap};
 
 const IMPORTS: &str = r#"(module
-    (import "quorate:worker/core@0.1.0" "configure" (func $configure (param i32 i32)))
+    (import "quorate:worker/core@0.1.0" "configure" (func $configure (param i32 i32 i32 i32)))
     (import "quorate:worker/core@0.1.0" "send" (func $send (param i32 i32 i32 i32)))
-    (import "quorate:worker/core@0.1.0" "receive" (func $receive (param i32)))
+    (import "quorate:worker/core@0.1.0" "receive" (func $receive (param i32 i32)))
     (import "quorate:worker/core@0.1.0" "is-idle" (func $is_idle (result i32)))
-    (import "quorate:worker/core@0.1.0" "subscribe" (func $subscribe (result i32)))
+    (import "quorate:worker/core@0.1.0" "subscribe" (func $subscribe (param i32) (result i32)))
+    (import "quorate:worker/core@0.1.0" "log" (func $log (param i32 i32 i32 i32 i32 i32)))
     (import "wasi:io/poll@0.2.1" "[method]pollable.block" (func $block (param i32)))
     (import "wasi:io/poll@0.2.1" "[resource-drop]pollable" (func $drop (param i32)))
-    (func $await (local $pollable i32)
-      (call $block (local.tee $pollable (call $subscribe)))
+    (func $await (param $takes_jobs i32) (local $pollable i32)
+      (call $block (local.tee $pollable (call $subscribe (local.get $takes_jobs))))
       (call $drop (local.get $pollable))
-      (call $receive (i32.const 512)))"#;
+      (call $receive (local.get $takes_jobs) (i32.const 512)))"#;
 
 const WORLD: &str = "package test:guest; world interpreter {
     import quorate:worker/core@0.1.0;
     export quorate:agent/working@0.1.0;
 }";
 
-const SETTINGS: &str = r#"{"handlers": {"dig": {}}}"#;
+const SETTINGS: &str = r#"{"handlers": {"dig": {}, "hermit": {}}}"#;
+const ISOLATED: &str = "hermit";
+/// The address of the list of isolated capabilities.
+const ISOLATED_LIST: usize = 640;
 
 /// The texts of a script lie between the fixed addresses and the heap.
 const TEXTS_START: usize = 1024;
@@ -31,8 +35,16 @@ const TEXTS_END: usize = 4096;
 /// A part of a guest's `handle`. The first job of an instance has the number 1.
 #[derive(Clone, Copy)]
 pub(crate) enum Act<'a> {
-    /// Blocks until the core has news, and discards it.
+    /// Blocks until the core has news or further work waits, and discards the news.
     Await,
+    /// Like `Await`, but takes no further work.
+    Block,
+    /// Writes an error about the work with this id.
+    Log(&'a str, &'a str),
+    /// Asks for this many pages of memory, and traps if it does not get them.
+    Grow(u32),
+    Spin,
+    Trap,
     /// Sends messages and their data.
     Send(&'a str, &'a str),
     /// Sends the messages 256 times, each with 1 MiB of data, and with other letters for their `??`.
@@ -65,21 +77,40 @@ impl Texts {
     }
 }
 
-/// Builds an interpreter with the capability `dig`.
+/// Builds an interpreter with the capability `dig`, and `hermit`, which is isolated.
 pub(crate) fn interpreter(script: &[Act<'_>]) -> Vec<u8> {
     let mut texts = Texts::default();
-    let configure = format!("(call $configure {})", texts.pass(SETTINGS));
+    let configure = format!(
+        "(i32.store (i32.const {ISOLATED_LIST}) (i32.const {}))
+        (i32.store offset=4 (i32.const {ISOLATED_LIST}) (i32.const {}))
+        (call $configure {} (i32.const {ISOLATED_LIST}) (i32.const 1))",
+        texts.place(ISOLATED),
+        ISOLATED.len(),
+        texts.pass(SETTINGS)
+    );
 
     let mut handle = String::new();
     for act in script {
         handle += &match *act {
-            Act::Await => "(call $await)".to_owned(),
+            Act::Await => "(call $await (i32.const 1))".to_owned(),
+            Act::Block => "(call $await (i32.const 0))".to_owned(),
+            Act::Log(work, text) => {
+                let line = [texts.pass(work), texts.pass(text)].concat();
+                format!("(call $log (i32.const 3) (i32.const 1) {line})")
+            }
+            Act::Grow(pages) => format!(
+                "(if (i32.eq (memory.grow (i32.const {pages})) (i32.const -1)) (then unreachable))"
+            ),
+            Act::Spin => "(loop (br 0))".to_owned(),
+            Act::Trap => "unreachable".to_owned(),
             Act::Send(messages, data) => {
                 format!("(call $send {} {})", texts.pass(messages), texts.pass(data))
             }
             Act::Flood(messages) => flood(texts.place(messages), messages),
             Act::Configure => configure.clone(),
-            Act::Finish => "(loop (call $await) (br_if 0 (i32.eqz (call $is_idle))))".to_owned(),
+            Act::Finish => {
+                "(loop (call $await (i32.const 0)) (br_if 0 (i32.eqz (call $is_idle))))".to_owned()
+            }
         };
     }
 
