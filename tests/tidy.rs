@@ -262,10 +262,12 @@ const AGENT_MODULES: &[&str] = &[
     "redact",
     "console",
     "output",
+    "layers",
     "gateway",
     "wasi",
     "worker_core",
     "attempt",
+    "process",
     "state",
     "host_calls",
     "http_calls",
@@ -283,6 +285,7 @@ const AGENT_MODULES: &[&str] = &[
     "shape",
     "host",
     "instance",
+    "interpret",
 ];
 
 /// The only module that may match the text of our own errors.

@@ -39,7 +39,7 @@ use tokio::sync::watch;
 use self::files::WorkerFiles;
 use super::env::AgentEnv;
 use super::grants::Grants;
-use super::host::WorkerSource;
+use super::layers::WorkerSource;
 use super::output::Output;
 use super::redact::Redactor;
 

@@ -14,7 +14,7 @@ use wasmtime::{Engine, Store};
 use super::console::LogLimit;
 use super::env::{AgentEnv, NoEnv};
 use super::grants::{CORE, Grant, Grants};
-use super::layers::{Interpreter, LoadedLayers, StoredWorker};
+use super::layers::{Interpreter, LoadedLayers, StoredWorker, WorkerSource};
 use super::shape::{Entry, Linked, Shape};
 use super::state::AgentState;
 use crate::agent::bindings::exports::quorate::agent::working;
@@ -25,7 +25,7 @@ use crate::compile::{CompileCounts, Compiler};
 use crate::contract::same_contract;
 use crate::engine::{self, CompileMode};
 use crate::error::{AdmitError, HostError};
-use crate::files::{AgentFiles, FileError, InstanceFiles, PACKAGES_PATH, SOURCE_PATH, Unpacked};
+use crate::files::{AgentFiles, FileError, InstanceFiles, PACKAGES_PATH, SOURCE_PATH};
 use crate::inspect::ComponentInfo;
 use crate::limits::{
     AgentLimits, CAPABILITIES_MAX, LOCK_HANDLES_MAX, NAME_BYTES_MAX, SUBSCRIPTIONS_MAX,
@@ -68,17 +68,6 @@ pub struct AgentComponent {
     digest: Digest,
     descriptor: AgentDescriptor,
     pub(super) source: Option<WorkerSource>,
-}
-
-/// The source of a worker, whose interpreter is the component.
-pub(super) struct WorkerSource {
-    pub(super) description: Description,
-    pub(super) archive: Bytes,
-    pub(super) layers: LoadedLayers,
-    /// False for release 0.1.0, whose library runs its jobs itself.
-    pub(super) imports_core: bool,
-    /// The files on this node's disk, from the first instance on.
-    pub(super) unpacked: OnceCell<Arc<Unpacked>>,
 }
 
 /// An agent's self-description.

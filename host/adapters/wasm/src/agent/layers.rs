@@ -7,12 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_types::layers::Layers;
 use quorate_types::{Digest, RequestError};
+use tokio::sync::OnceCell;
 
 use crate::compile::code::Code;
 use crate::error::AdmitError;
 use crate::files::{FileError, FileStore, Unpacked};
 use crate::inspect::ComponentInfo;
-use crate::source::{Bundle, Source};
+use crate::source::{Bundle, Description, Source};
 
 /// A node's access to the layers that manifests name.
 #[derive(Clone, Copy)]
@@ -34,6 +35,17 @@ pub(crate) struct Interpreter {
 pub struct LoadedLayers {
     pub(super) _interpreter: Arc<Interpreter>,
     pub(super) packages: Option<Arc<Unpacked>>,
+}
+
+/// The source of a worker, whose interpreter is the component.
+pub(super) struct WorkerSource {
+    pub(super) description: Description,
+    pub(super) archive: Bytes,
+    pub(super) layers: LoadedLayers,
+    /// False for release 0.1.0, whose library runs its jobs itself.
+    pub(super) imports_core: bool,
+    /// The files on this node's disk, from the first instance on.
+    pub(super) unpacked: OnceCell<Arc<Unpacked>>,
 }
 
 /// A worker from source in any of its stored forms.

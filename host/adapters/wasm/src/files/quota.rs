@@ -92,7 +92,7 @@ impl Quota {
         &self.dir
     }
 
-    /// What the instance may add to its initial files.
+    /// The usage that the instance may add to its initial files.
     const fn allowance(&self) -> Usage {
         Usage {
             bytes: self.tmp_bytes.saturating_mul(self.attempts),

@@ -7,12 +7,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_types::deployment::DeploymentSpec;
 use quorate_types::layers::Layers;
-use quorate_types::{Digest, RequestError};
+use quorate_types::progress::{Listener, ReadPosition};
+use quorate_types::{Digest, Payload, RequestError};
 use quorate_wasm::files::{AgentFiles, FileStore, packages};
 use quorate_wasm::source::{Bundle, Description, Source};
 use quorate_wasm::{AdmitError, AgentComponent, AgentHosts, AgentSettings, Grants, LayerStore};
 use tempfile::TempDir;
+use tokio::sync::watch;
 
+use crate::agents::work;
 use crate::guests::wasi::Probe;
 use crate::wasi::Guest;
 
@@ -100,11 +103,21 @@ async fn packages_are_a_read_only_folder_in_both_forms() {
     let spec = DeploymentSpec::default();
     for component in [bundle.encode(), manifest.clone()] {
         let files = AgentFiles::new(&fixture.files, &spec, &[].into());
-        let mut guest = Guest::of(Probe::Agent, &fixture.admit(&component).unwrap())
-            .with(AgentSettings::of(&spec).with_files(files));
+        let Guest { mut instance, .. } =
+            Guest::of(Probe::Agent, &fixture.admit(&component).unwrap())
+                .with(AgentSettings::of(&spec).with_files(files));
 
-        assert_eq!(guest.answer("open /quorate/lib/data").await, "one");
-        guest.fails("file append /quorate/lib/data", "PermissionDenied").await;
+        // The probe does not import the core.
+        let (_cancel, wanted) = watch::channel(());
+        let mut run = async |input| {
+            let listener: Listener = Arc::new(|_update| Ok(()));
+            let reader = (listener, ReadPosition::default());
+            instance.run_old_library(work(input), reader, wanted.clone()).await
+        };
+
+        assert_eq!(run("open /quorate/lib/data").await, Ok(Payload::Inline("one".into())));
+        let refusal = run("file append /quorate/lib/data").await.unwrap_err().to_string();
+        assert!(refusal.contains("PermissionDenied"), "{refusal}");
     }
 }
 

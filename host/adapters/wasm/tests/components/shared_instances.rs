@@ -20,7 +20,7 @@ const RETURN_BOTH: Act<'_> = Send(
 
 const DONE: Result<Payload, AgentFault> = Ok(Payload::Inline(bytes::Bytes::new()));
 
-/// A host whose instances have 100 pages of memory for each attempt, and little patience.
+/// A host whose instances have 100 pages of memory for each attempt, and may compute for 20 ms.
 fn small_host() -> AgentHost {
     let limits = AgentLimits {
         memory_bytes_default: 100 << 16,
@@ -97,7 +97,8 @@ async fn cancel_leaves_the_other_attempt_running() {
 #[tokio::test(start_paused = true)]
 async fn handler_that_ignores_its_cancel_retires_the_instance_without_harming_another() {
     let end_second = Send(r#"[[2, "end"]]"#, "");
-    let script = [Await, REPORT_FIRST, Await, Await, end_second, Await];
+    // The news are the first job's stop, the warning that it is stuck, and the second job's stop.
+    let script = [Await, REPORT_FIRST, Await, Await, Await, end_second, Await];
     let worker = Worker::new(&script, Grants::NONE);
     let mut stuck = worker.task(1);
     let mut other = worker.task(2);

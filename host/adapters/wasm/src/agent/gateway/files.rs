@@ -11,7 +11,7 @@ use quorate_types::http_egress::{EgressError, EgressErrorKind, EgressResponse};
 use quorate_types::service::{BorrowedFuture, Source};
 
 use super::response;
-use crate::agent::host::WorkerSource;
+use crate::agent::layers::WorkerSource;
 use crate::files::Unpacked;
 use crate::files::archive::Tree;
 

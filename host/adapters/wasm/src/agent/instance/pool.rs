@@ -132,12 +132,12 @@ impl WorkerPool {
         let alone_count = self.queue.alone_count();
 
         loop {
-            let patience = match (state.sharing, state.idle.is_empty()) {
+            let stall_max = match (state.sharing, state.idle.is_empty()) {
                 (0, _) => Duration::ZERO,
                 (_, false) => WAKE_AFTER,
                 (_, true) => state.start_time.clamp(START_AFTER_MIN, START_AFTER_MAX),
             };
-            let is_stalled = stalled_for.is_some_and(|time| time >= patience);
+            let is_stalled = stalled_for.is_some_and(|time| time >= stall_max);
             if state.coming >= alone_count + usize::from(is_stalled) {
                 break;
             }
