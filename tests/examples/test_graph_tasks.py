@@ -19,8 +19,8 @@ from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.runtime import Runtime
 from langgraph.types import interrupt
-from programs import TIMEOUT, code_blocks
 
+from programs import TIMEOUT, code_blocks
 from quorate import (
     Cancelled,
     ConflictError,

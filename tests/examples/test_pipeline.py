@@ -13,9 +13,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import IO
 
-from programs import EXAMPLES, TIMEOUT, code_blocks
 from with_cluster import Cluster
 
+from programs import EXAMPLES, TIMEOUT, code_blocks
 from quorate import Client
 
 SEARCH = EXAMPLES / "search"

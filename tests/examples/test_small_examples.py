@@ -6,7 +6,6 @@ import sys
 import unittest
 
 from programs import EXAMPLES, TIMEOUT
-
 from quorate.testing import LocalCluster
 
 

@@ -273,7 +273,7 @@ async fn signatures_are_enforced_and_releases_run_by_name() {
     // A rollback may restore an older version, but only that of a trusted publisher.
     env.run("agent deploy digger@2.0.0");
     env.run("plugin distrust acme");
-    env.exits("agent rollback digger", 5, &["does not trust"]);
+    env.exits("agent rollback digger", 5, &["`digger` 1.0.0 is signed by", "trusted"]);
     assert_eq!(call(&env, "old", "x").await, "b");
 
     env.run(&format!("{trust} --grant log --grant clock"));

@@ -214,7 +214,7 @@ impl Program {
         let errors = File::options().create(true).append(true).open(&log).expect("writable");
         let child = Command::new(program)
             .args(arguments)
-            // `quorate dev` must not use the compile cache of whoever runs the tests.
+            // `quorate dev` must not use the compile cache of the user who runs the tests.
             .env("XDG_CACHE_HOME", env!("CARGO_TARGET_TMPDIR"))
             .envs(variables.iter().copied())
             .stdin(Stdio::null())

@@ -110,7 +110,7 @@ fn app(namespace: &str) -> DeploymentName {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn layers_stay_with_every_stored_version_and_go_with_their_last_user() {
+async fn layers_stay_with_every_stored_version_through_a_restore() {
     let mut cluster = TestCluster::of(1).await;
     let data = data_dir(&cluster, 0);
     let workers = [
@@ -143,10 +143,21 @@ async fn layers_stay_with_every_stored_version_and_go_with_their_last_user() {
     wake(&cluster, run.task).await.report(&cluster, "complete", json!({})).await;
     cluster.run("agent rollback app");
     assert_eq!(package_of(&cluster, "flow").await, "previous");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn layers_go_with_their_last_user() {
+    let cluster = TestCluster::of(1).await;
+    let data = data_dir(&cluster, 0);
+    let workers = [Worker::new("previous", &["flow"]), Worker::new("current", &["flow"])];
+    let stored = || workers.each_ref().map(|it| blob_file(&data, it.packages_digest()).exists());
+
+    workers.iter().for_each(|worker| deploy(&cluster, &worker.write(&cluster)));
+    assert_eq!(stored(), [true; 2]);
 
     cluster.run("agent undeploy app");
     cluster.run("cluster compact");
-    assert_eq!(stored(), [false; 4]);
+    assert_eq!(stored(), [false; 2]);
     assert!(!blob_file(&data, workers[0].layers().interpreter).exists());
 }
 

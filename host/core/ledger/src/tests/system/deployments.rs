@@ -418,8 +418,10 @@ fn deployment_from_source_keeps_a_limited_number_of_versions() {
     assert_eq!(record(&world).kept.len(), 16);
 
     world.apply(free(record(&world).revision, 1));
-    assert!(!world.ledger.refers_to(&digest(1)));
+    assert!(!record(&world).kept.contains(&digest(1)));
+    assert!(world.ledger.refers_to(&digest(1)), "a rollback would restore it");
     world.apply(source(18));
+    assert!(!world.ledger.refers_to(&digest(1)));
 
     world.apply(deploy(new(count(1))));
     assert_eq!(record(&world).kept, [], "a component keeps no versions");
