@@ -50,6 +50,7 @@ Examples:
     Run(Box<RunArgs>),
     /// Run a worker's interpreter on this machine, for the scripts that prepare a deploy.
     #[command(hide = true)]
+    #[command(after_help = "Example:\n  quorate plugin interpret python.wasm --folder out:/out:rw")]
     Interpret(InterpretArgs),
     /// Check a component against its interface contract and the node's limits. Exits 7 on failure.
     #[command(after_help = "\
@@ -129,7 +130,7 @@ Example:
 #[derive(Debug, Args)]
 pub(crate) struct InterpretArgs {
     /// The interpreter.
-    #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
+    #[arg(value_name = "FILE", value_parser = value::component(), value_hint = ValueHint::FilePath)]
     pub(crate) component: PathBuf,
     /// Folder that the interpreter sees, and with `:rw` may change. Repeatable.
     #[arg(long = "folder", value_name = "FOLDER:PATH[:rw]", value_parser = MountArg::parse)]
