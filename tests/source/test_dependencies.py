@@ -178,6 +178,32 @@ class Dependencies(ScriptTest):
         files = {"requirements.txt": "-e ./bat", "bat/setup.py": setup, "bat/qt_bat.py": ""}
         self.assertEqual(self.versions(files), "['qt-bat 5', 'qt-fox 1']")
 
+    def test_a_local_package_leaves_its_private_files_out(self):
+        data = "[tool.setuptools.package-data]\nqt_bat = ['.env', 'dist/*']\n"
+        files = {
+            ".gitignore": "keys.py\n",
+            "requirements.txt": "./bat",
+            "bat/pyproject.toml": pyproject("qt-bat") + SETUPTOOLS + data,
+            "bat/src/qt_bat/__init__.py": "",
+            "bat/src/qt_bat/.env": "KEY=sesame",
+            "bat/src/qt_bat/keys.py": "KEY = 'sesame'",
+            "bat/src/qt_bat/dist/page.html": "first",
+        }
+        stderr = self.package(START + END, files)
+        self.assertIn("left out of `qt-bat`, because git ignores them: qt_bat/keys.py;", stderr)
+        uploaded = files_in(Path(self.description["packages"]))
+        self.assertEqual([name for name, content in uploaded.items() if b"sesame" in content], [])
+
+        code = "import pathlib, qt_bat.keys\nfolder = pathlib.Path(qt_bat.__file__).parent"
+        files = {
+            ".quorateinclude": "bat/src/qt_bat/keys.py",
+            "bat/src/qt_bat/dist/page.html": "second",
+        }
+        found = self.value_of(
+            "qt_bat.keys.KEY, (folder / 'dist/page.html').read_text()", files, code
+        )
+        self.assertEqual(found, "sesame second")
+
     def test_a_direct_native_package_is_refused_and_not_downgraded(self):
         self.publish_native("qt-owl", "4")
         stderr = self.refusal(START + END, {"requirements.txt": "qt-owl"})

@@ -12,7 +12,7 @@ from quorate_sandbox import syntax
 from . import ignored, loading
 from .cache import filled, key_of
 from .interpreter import Interpreter
-from .packages import distributions, folder, projects, resolution
+from .packages import distributions, folder, private, projects, resolution
 from .problems import Problem
 from .request import Request
 from .sources import Sources
@@ -55,7 +55,13 @@ def _package(entry: Path, sources: Sources, request: Request, watched: set[Path]
         sources.package_root = project.package_root
         releases = resolution.resolve(project, request)
         watched.update(file for release in releases for file in release.local_files)
-        installed = distributions.install(releases, project, request)
+
+        local_files = {release.name: release.local_files for release in releases}
+        ignored_files = ignored.IgnoredFiles(entry)
+        installed = [
+            private.leave_out(one, local_files[one.name], ignored_files)
+            for one in distributions.install(releases, project, request)
+        ]
 
     interpreter = Interpreter(request, [it for one in installed for it in one.libraries])
     sources.read_newer = partial(_read_in_sandbox, interpreter, request)

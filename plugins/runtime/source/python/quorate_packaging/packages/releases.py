@@ -13,7 +13,7 @@ Json = dict[str, Any]
 _MINOR = 14
 _PYODIDE = {"pyemscripten_2026_0_wasm32", "pyodide_2026_0_wasm32"}
 # Building a local package may leave these behind.
-_OUTPUTS = {"__pycache__", "build", "dist", "node_modules", "target", "venv"}
+_OUTPUTS = {"build", "dist", "node_modules", "target", "venv"}
 
 
 def normalized(name: str) -> str:
@@ -107,7 +107,9 @@ class Release:
 
 
 def _is_source(folder: Path) -> bool:
-    if folder.name.startswith(".") or folder.name.endswith(".egg-info"):
+    if folder.name.startswith(".") or folder.name.endswith((".egg-info", "__pycache__")):
         return False
+
+    # Inside a package, such a folder is data that the wheel may have.
     is_output = folder.name in _OUTPUTS or (folder / "pyvenv.cfg").exists()
-    return not is_output or (folder / "__init__.py").exists()
+    return not is_output or any((one / "__init__.py").exists() for one in (folder, *folder.parents))
