@@ -86,6 +86,32 @@ class Locks(HostedTest):
         self.assertNotIn("installing", printed)
         self.assertEqual(self.space.result("work").text, "second2.1.1")
 
+    def test_an_alias_wins_over_a_package_of_its_name(self):
+        self.clone("npm", self.space.folder)
+        self.space.write("node_modules/ms/index.js", "")
+        self.space.write("tsconfig.json", '{"compilerOptions": {"paths": {"ms": ["./own.ts"]}}}')
+        self.space.write("own.ts", 'export default { version: "own" };')
+
+        self.space.deploy(VERSION.replace("ms/package.json", "ms"))
+        self.assertEqual(self.space.result("work").text, "own")
+
+    def test_a_copied_local_package_leaves_its_private_files_out(self):
+        index = 'exports.has = (name) => require("fs").existsSync(`${__dirname}/${name}`);'
+        self.space.write("local/package.json", '{"name": "local", "version": "1.0.0"}')
+        self.space.write("local/index.js", index)
+        for name in ("words.txt", "key.pem", ".env"):
+            self.space.write(f"local/{name}", "hoot")
+        self.space.write(".gitignore", "*.pem\n")
+        self.space.write("package.json", '{"dependencies": {"local": "file:./local"}}')
+        self.clone("yarn", self.space.folder)
+
+        printed = self.space.deploy("""import { has } from "local";
+            import { Worker } from "quorate";
+            const names = ["words.txt", "key.pem", ".env"];
+            await new Worker().task("work", () => names.filter(has)).run();""")
+        self.assertIn("left out, because git ignores them: local/key.pem;", printed)
+        self.assertEqual(self.space.result("work").json(), ["words.txt"])
+
 
 class Linking(HostedTest):
     def package(self, name, source, **manifest):

@@ -11,6 +11,7 @@ import { isWithin } from "./places.mjs";
 import { Refusal } from "./refusal.mjs";
 
 export const INCLUDE_FILE = ".quorateinclude";
+export const WAY_OUT = `pass secrets with \`--secret\`, and list a file that every viewer may read in ${INCLUDE_FILE}`;
 
 const realPath = (file) => (fs.existsSync(file) ? fs.realpathSync(file) : file);
 // git's other exit codes mean an error.

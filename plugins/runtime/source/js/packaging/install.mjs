@@ -103,8 +103,8 @@ class Installation {
 }
 
 /** Installs a project's packages, unless the cache has them. Adds the files that decide about them to `watched`. */
-export async function installPackages(project, watched) {
-  const files = inputsOf(project);
+export async function installPackages(project, entry, watched) {
+  const files = inputsOf(project, entry);
   for (const file of files) watched.add(file);
 
   const lockText = project.lock ? fs.readFileSync(path.join(project.root, project.lock), "utf8") : "";

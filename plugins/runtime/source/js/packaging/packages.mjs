@@ -18,7 +18,8 @@ import { finish, link } from "./script.mjs";
 
 const LIBRARY = path.join(AI_ENTRY, "../..");
 const CODE = /\.([cm]?[jt]sx?|json)$/;
-const NO_DATA = /\.([cm]?[jt]sx?|map|md|node|wasm)$/i;
+// A hidden file may hold a key, above all in a local package.
+const NO_DATA = /\.([cm]?[jt]sx?|env|map|md|node|wasm)$|\/\.[^/]*$/i;
 const ASKS_FOR_FILES = /__dirname|__filename|import\.meta\.(url|dirname|filename)/;
 // An instance keeps the script's text. So a bundle that is larger than this, with its source map, gives
 // up the names of its functions in stack traces.

@@ -3,6 +3,7 @@
 import fs from "node:fs";
 import path from "node:path";
 
+import { ignoredFiles, WAY_OUT } from "./ignored.mjs";
 import { ancestorsOf, filesIn } from "./places.mjs";
 import { Refusal } from "./refusal.mjs";
 
@@ -74,8 +75,19 @@ export function findProject(...starts) {
   return { root, own, lock, tool: LOCKS[lock] ?? unlocked };
 }
 
-/** Returns the files that decide what the tool installs. */
-export function inputsOf({ root, lock, tool }) {
+// The copy of a local package is bundled like any other, so it must lack the files that git ignores.
+function publicFilesIn(folder, entry) {
+  const files = filesIn(folder, isSkipped);
+  const ignored = ignoredFiles(entry, files);
+  if (ignored.length > 0) console.error(`warning: left out, because git ignores them: ${ignored.join(", ")}; ${WAY_OUT}`);
+
+  const home = fs.realpathSync(path.dirname(entry));
+  const leftOut = new Set(ignored.map((name) => path.resolve(home, name)));
+  return files.filter((file) => !leftOut.has(fs.realpathSync(file)));
+}
+
+/** Returns the files that decide what the tool installs for the worker in `entry`. */
+export function inputsOf({ root, lock, tool }, entry) {
   const files = new Set([lock ?? [], ...SETTINGS].flat().map((name) => path.join(root, name)));
   for (const name of SETTINGS_FOLDERS.filter((one) => has(root, one))) {
     for (const file of filesIn(path.join(root, name))) files.add(file);
@@ -97,7 +109,7 @@ export function inputsOf({ root, lock, tool }) {
 
       folders.add(target);
       // Only npm links such a folder. The others install a copy.
-      if (protocol === "file" && tool !== "npm") for (const file of filesIn(target, isSkipped)) files.add(file);
+      if (protocol === "file" && tool !== "npm") for (const file of publicFilesIn(target, entry)) files.add(file);
     }
   }
   return [...files].filter((file) => fs.existsSync(file)).sort();

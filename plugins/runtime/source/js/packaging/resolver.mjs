@@ -4,7 +4,7 @@ import fs from "node:fs";
 import path from "node:path";
 
 import { installPackages } from "./install.mjs";
-import { ancestorsOf, packageOf } from "./places.mjs";
+import { ancestorsOf, isWithin, packageOf } from "./places.mjs";
 import { findProject, manifestIn } from "./project.mjs";
 
 /** As `pluginData`, this makes the plugins leave an import to the bundler. */
@@ -13,12 +13,14 @@ export const UNASSISTED = { isUnassisted: true };
 const findIn = (folders, name) => folders.map((folder) => path.join(folder, "node_modules", name)).find(fs.existsSync);
 
 export class Resolver {
+  #entry;
   #project;
   #watched;
   #installation;
 
   /** The project is that of the entry's folder, or else that of the command's. */
   constructor(entry, cwd, watched) {
+    this.#entry = entry;
     this.#project = findProject(fs.realpathSync(path.dirname(entry)), fs.realpathSync(cwd));
     this.#watched = watched;
     if (this.#project) watched.add(path.join(this.#project.own, "package.json"));
@@ -40,10 +42,13 @@ export class Resolver {
 
     const isByName = /^[^./#]/.test(specifier);
     const name = isByName ? /^(@[^/]*\/)?[^/]*/.exec(specifier)[0] : owner?.name;
-    // An alias, such as those in tsconfig.json, needs no installation.
-    if (!name || (isOwn && !findIn(ancestorsOf(resolveDir), name))) return found;
+    if (!name) return found;
 
-    const installation = await (this.#installation ??= installPackages(this.#project, this.#watched));
+    // An alias, such as those in tsconfig.json, needs no installation, and wins over a package of its name.
+    const namesake = findIn(ancestorsOf(resolveDir), name);
+    if (isOwn && !(namesake && isWithin(found, fs.realpathSync(namesake)))) return found;
+
+    const installation = await (this.#installation ??= installPackages(this.#project, this.#entry, this.#watched));
     const link = findIn(installation.foldersAround(resolveDir), name);
     if (!link) return "";
 

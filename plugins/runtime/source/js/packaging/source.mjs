@@ -3,7 +3,7 @@
 import fs from "node:fs";
 import path from "node:path";
 
-import { ignoredFiles, INCLUDE_FILE } from "./ignored.mjs";
+import { ignoredFiles, INCLUDE_FILE, WAY_OUT } from "./ignored.mjs";
 import { AI_ENTRY, describeMessage, modulesIn, sandboxImports, usesClient } from "./imports.mjs";
 import { LOCATION_DEFINES, locationPrologue, locations } from "./locations.mjs";
 import { isNative, nativeCode } from "./packages.mjs";
@@ -160,7 +160,6 @@ export class Source {
     if (ignored.length === 0) return;
 
     this.#watched.add(path.join(path.dirname(this.#entry), INCLUDE_FILE));
-    const wayOut = `pass secrets with \`--secret\`, and list a file that every viewer may read in ${INCLUDE_FILE}`;
-    throw new Refusal(`the worker imports ${ignored.join(", ")}, which git ignores, so it is not uploaded; ${wayOut}`);
+    throw new Refusal(`the worker imports ${ignored.join(", ")}, which git ignores, so it is not uploaded; ${WAY_OUT}`);
   }
 }
