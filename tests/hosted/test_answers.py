@@ -59,6 +59,17 @@ class Answers(unittest.TestCase):
         self.assertEqual(self.answer("numbers").json(), ["1.234.567,891", "26%"])
         self.assertEqual(self.answer("sorting").json(), ["aäBz", "aBzä"])
 
+    def test_lists_follow_their_locale(self):
+        self.assertEqual(self.answer("list", "hi").text, "España, Francia, और Italia")
+        self.assertEqual(self.answer("list", "es").text, "España, Francia e Italia")
+
+    def test_the_unit_percent_is_refused_where_it_may_differ(self):
+        self.assertEqual(self.answer("percent-unit", "en-US").text, "11%")
+
+        id = self.space.client.submit("percent-unit", "es", attempts=1)
+        error = self.space.client.wait(id, timeout=TIMEOUT).error
+        self.assertIn("the sandbox lacks the unit percent for the locale es", error)
+
     def test_fetch_names_itself_and_reads_any_bytes_as_text(self):
         self.assertEqual(self.answer("fetch").json(), [200, "caf\ufffd"])
 

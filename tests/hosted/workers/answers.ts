@@ -25,6 +25,8 @@ worker.task("date", ({ text: locale }) => LATE.toLocaleDateString(locale, { time
 worker.task("local", () => [String(LATE), LATE.getHours(), new Date(2027, 6, 1).toISOString()]);
 worker.task("numbers", () => [(1234567.891).toLocaleString("de-DE"), (0.256).toLocaleString("en-US", { style: "percent" })]);
 worker.task("sorting", () => ["de", "sv"].map((locale) => ["z", "ä", "B", "a"].sort((one, other) => one.localeCompare(other, locale)).join("")));
+worker.task("list", ({ text: locale }) => new Intl.ListFormat(locale).format(["España", "Francia", "Italia"]));
+worker.task("percent-unit", ({ text: locale }) => (11).toLocaleString(locale, { style: "unit", unit: "percent" }));
 worker.task("named-locale", () => LATE.toLocaleDateString("fi-FI", { timeZone: "UTC", month: "long" }));
 
 worker.task("fetch", async () => {

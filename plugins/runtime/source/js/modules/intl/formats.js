@@ -37,6 +37,10 @@ function withData(name, Portable) {
 
       super(extension ? `${tags.get(key)}-u-${extension}` : tags.get(key), options);
       this.#locale = locale;
+
+      // For this unit, ICU uses the pattern of the style `percent`, whose spaces FormatJS lacks in many locales.
+      const isShortPercent = name === "NumberFormat" && options?.style === "unit" && options.unit === "percent" && options.unitDisplay !== "long";
+      if (isShortPercent && !locale.startsWith("en")) throw refusal(`the unit percent for the locale ${locale}`, 'use the style "percent"');
     }
 
     resolvedOptions() {

@@ -1,8 +1,8 @@
 // Collects the data behind modules/intl/, as the files of the layer's folder `intl`.
 //
-// Numbers, plurals, lists and relative times are formatted by FormatJS, from its own data. Its dates differ
-// from those of Node.js for many options, and it has no collator, so the data for those, and for time zones,
-// is read out of the ICU in the Node.js that deploys.
+// Numbers, plurals and relative times are formatted by FormatJS, from its own data. Its dates and lists differ
+// from those of Node.js, and it has no collator, so the data for those, and for time zones, is read out of the
+// ICU in the Node.js that deploys.
 
 import fs from "node:fs";
 import os from "node:os";
@@ -43,6 +43,22 @@ function tagsOf(key) {
   return [key, ...tags.filter((tag) => keyOf(tag) === key)];
 }
 
+// The patterns of a locale's lists, in the form of FormatJS.
+function listData(locale) {
+  function patternsOf(type, style) {
+    // Hebrew puts a hyphen before any other script, and FormatJS adds that itself.
+    const parts = (count) => new Intl.ListFormat(locale, { type, style }).formatToParts(Array(count).fill("\u05e9"));
+    const gapsOf = (count) => parts(count).map((part) => (part.type === "element" ? "\0" : part.value)).join("").split("\0");
+
+    const [before, start, middle, end, after] = gapsOf(4);
+    const pair = gapsOf(2);
+    return { start: `${before}{0}${start}{1}`, middle: `{0}${middle}{1}`, end: `{0}${end}{1}${after}`, pair: `${pair[0]}{0}${pair[1]}{1}${pair[2]}` };
+  }
+
+  const stylesOf = (type) => Object.fromEntries(["long", "short", "narrow"].map((style) => [style, patternsOf(type, style)]));
+  return { locale, data: Object.fromEntries(["conjunction", "disjunction", "unit"].map((type) => [type, stylesOf(type)])) };
+}
+
 // Returns a script like those of packaging/script.mjs, which hands FormatJS's data to the classes that it gets.
 async function formatJsData(key, name) {
   const folder = path.join(INTERPRETER, "node_modules/@formatjs", `intl-${name.toLowerCase()}`, "locale-data");
@@ -50,6 +66,9 @@ async function formatJsData(key, name) {
   const candidates = [key, `${language}-${script}-${region}`, `${language}-${script}`, language];
   const file = candidates.map((tag) => path.join(folder, `${tag}.js`)).find(fs.existsSync);
   if (!file) return undefined;
+  if (name === "ListFormat") {
+    return `(function ($sandbox, Intl) { Intl.ListFormat.__addLocaleData(${JSON.stringify(listData(path.basename(file, ".js")))}); })`;
+  }
 
   const { code } = await esbuild.transform(fs.readFileSync(file), { minify: true, charset: "utf8" });
   return `(function ($sandbox, Intl) {${code}})`;
