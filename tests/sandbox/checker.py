@@ -123,9 +123,7 @@ class Check:
             url, token = stack.enter_context(hosting_node(str(self._quorate), home, [self._host]))
             self._env |= {"QUORATE_URL": url, "QUORATE_TOKEN": token}
 
-    def judge(
-        self, runtime: Runtime, cases: list[Case], selected: list[Case]
-    ) -> dict[Case, Verdict]:
+    def run(self, runtime: Runtime, cases: list[Case], selected: list[Case]) -> dict[Case, Verdict]:
         runtime.install([it.program.package for it in cases if it.program.package])
         folder = Path(self._stack.enter_context(tempfile.TemporaryDirectory(dir=runtime.home)))
         runtime.write_worker(folder / "real", [it.program for it in selected])
@@ -168,7 +166,7 @@ def main(options: argparse.Namespace, stack: ExitStack) -> bool:
         if not selected:
             continue
 
-        verdicts = check.judge(RUNTIMES[language], cases, selected)
+        verdicts = check.run(RUNTIMES[language], cases, selected)
         counts = Counter(it.kind for it in verdicts.values())
         summary = ", ".join(f"{counts[kind]} {kind.value.lower()}" for kind in Kind)
         where = "in the real runtime only" if options.real_only else "in both runtimes"

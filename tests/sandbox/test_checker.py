@@ -43,7 +43,7 @@ def named(language, name):
 
 
 class StandIns(unittest.TestCase):
-    def judge(self, language, name, fault, may_refuse=False):
+    def verdict(self, language, name, fault, may_refuse=False):
         runtime = RUNTIMES[language]
         runtime.install([it.program.package for it in find_cases(language) if it.program.package])
         folder = Path(self.enterContext(tempfile.TemporaryDirectory(dir=runtime.home))) / "project"
@@ -58,26 +58,26 @@ class StandIns(unittest.TestCase):
         return compare(case, real, runtime.run(folder, case, settings))
 
     def test_the_real_runtime_passes(self):
-        self.assertEqual(self.judge("python", "dates.named_zones", "").kind, Kind.SAME)
-        self.assertEqual(self.judge("typescript", "web.responses", "").kind, Kind.SAME)
+        self.assertEqual(self.verdict("python", "dates.named_zones", "").kind, Kind.SAME)
+        self.assertEqual(self.verdict("typescript", "web.responses", "").kind, Kind.SAME)
 
     def test_a_zone_that_becomes_utc_is_found_even_in_a_case_that_may_be_refused(self):
-        verdict = self.judge("python", "dates.named_zones", ZONES_ARE_UTC, may_refuse=True)
+        verdict = self.verdict("python", "dates.named_zones", ZONES_ARE_UTC, may_refuse=True)
         self.assertEqual(verdict.kind, Kind.DIFFERENT)
         self.assertIn("moment.utcoffset()", verdict.details[0])
 
     def test_an_ignored_argument_is_found(self):
-        verdict = self.judge("typescript", "buffer.creation", FILL_IS_IGNORED)
+        verdict = self.verdict("typescript", "buffer.creation", FILL_IS_IGNORED)
         self.assertEqual(verdict.kind, Kind.DIFFERENT)
         self.assertIn("real:    [Buffer(97,97,97)", verdict.details[0])
         self.assertIn("sandbox: [Buffer(0,0,0)", verdict.details[0])
 
     def test_generated_arguments_find_a_fault(self):
-        verdict = self.judge("typescript", "text.normalization", NORMALIZE_DOES_NOTHING)
+        verdict = self.verdict("typescript", "text.normalization", NORMALIZE_DOES_NOTHING)
         self.assertEqual(verdict.kind, Kind.DIFFERENT)
 
     def test_an_exception_that_node_does_not_throw_is_found(self):
-        verdict = self.judge("typescript", "web.responses", INVALID_TEXT_THROWS)
+        verdict = self.verdict("typescript", "web.responses", INVALID_TEXT_THROWS)
         self.assertEqual(verdict.kind, Kind.DIFFERENT)
         self.assertIn("sandbox: threw TypeError", verdict.details[0])
 
@@ -91,7 +91,7 @@ class StandIns(unittest.TestCase):
         ]:
             with self.subTest(message=message, is_listed=is_listed):
                 fault = PBKDF2_RAISES.format(message=message)
-                verdict = self.judge("python", "digests.pbkdf2", fault, is_listed)
+                verdict = self.verdict("python", "digests.pbkdf2", fault, is_listed)
                 self.assertEqual(verdict.kind, expected)
 
 

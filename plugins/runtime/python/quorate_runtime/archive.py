@@ -30,7 +30,7 @@ folders: set[str] = set()
 
 
 def add_unimported_sources() -> None:
-    """Adds what a plugin may still import. Its size limit leaves no room for bytecode."""
+    """Adds what a plugin may still import. Bytecode would exceed its size limit."""
     imported = _imported()
     for path in _walk([STDLIB, os.path.dirname(__file__), *PACKAGES], {*SKIPPED, "_pyrepl"}):
         if path not in imported and (path.endswith(".py") or "/tzdata/zoneinfo/" in path):

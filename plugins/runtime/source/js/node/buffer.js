@@ -131,11 +131,11 @@ Object.assign(Buffer.prototype, {
     checkInteger("offset", offset, 0, this.length);
     checkInteger("length", length, 0, this.length);
 
-    const room = new Uint8Array(this.buffer, this.byteOffset + offset, Math.min(length, this.length - offset));
-    if (codec === CODECS.utf8) return encoder.encodeInto(text, room).written;
+    const target = new Uint8Array(this.buffer, this.byteOffset + offset, Math.min(length, this.length - offset));
+    if (codec === CODECS.utf8) return encoder.encodeInto(text, target).written;
 
-    const bytes = codec.encode(text).subarray(0, codec === CODECS.ucs2 ? room.length & ~1 : room.length);
-    room.set(bytes);
+    const bytes = codec.encode(text).subarray(0, codec === CODECS.ucs2 ? target.length & ~1 : target.length);
+    target.set(bytes);
     return bytes.length;
   },
 

@@ -15,7 +15,7 @@ for (const name of ["basename", "dirname", "extname", "isAbsolute", "join", "nor
   };
 }
 
-// Node.js has since learnt to add the dot.
+// Unlike the package, Node.js adds a missing dot.
 posix.format = (parts) => portable.format(parts.ext && !parts.ext.startsWith(".") ? { ...parts, ext: `.${parts.ext}` } : parts);
 
 export const win32 = complete({ sep: "\\", delimiter: ";" }, { functions: Object.keys(posix) }, (name) => `path.win32.${name}`);

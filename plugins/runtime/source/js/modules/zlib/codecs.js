@@ -25,7 +25,7 @@ class Zlib {
     this.bytesLeft = maxOutputLength;
   }
 
-  // Calls `step` until the input is used up and the output has room left.
+  // Calls `step` until the input is used up and the output is not full.
   run(chunk, step) {
     const parts = [];
     Object.assign(this.stream, { input: chunk, next_in: 0, avail_in: chunk.length });
