@@ -218,6 +218,7 @@ impl Bridge {
     }
 
     fn with_job(&mut self, now: Time, id: JobId, act: impl FnOnce(&mut Job, &mut Cx<'_>)) {
+        let outbox_bytes_max = self.bytes_max.saturating_mul(self.jobs.len());
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let mut cx = Cx {
             now,
@@ -227,6 +228,7 @@ impl Bridge {
             next_batch: self.taken + 1,
             seen: self.seen,
             bytes_max: self.bytes_max,
+            outbox_bytes_max,
         };
         act(job, &mut cx);
     }

@@ -39,6 +39,8 @@ pub(crate) struct Cx<'a> {
     /// The number of the last batch that the layer has seen.
     pub(crate) seen: u64,
     pub(crate) bytes_max: usize,
+    /// The outbox has the news of all jobs, so it has all their limits.
+    pub(crate) outbox_bytes_max: usize,
 }
 
 impl Cx<'_> {

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep};
 
 use self::job::Job;
 pub(super) use self::job::Outcome;
-pub(super) use self::queue::{Queue, Subject, Waiting};
+pub(super) use self::queue::{Line, Queue, Subject, Waiting};
 use super::output::Output;
 use super::work::AgentFault;
 use super::worker_core::{Answer, Core, Hosted, Node};
@@ -72,8 +72,10 @@ struct State {
     jobs: BTreeMap<JobId, Entry>,
     /// The source of further attempts, for as long as the instance takes any.
     intake: Option<Arc<Queue>>,
-    /// Whether the core gives its workflows back, which it then does for ever.
+    /// Whether the instance takes no more attempts, and goes once it has none.
     is_retired: bool,
+    /// The attempts that the instance has taken since it was idle.
+    taken: usize,
     nonces: Rng,
 }
 
@@ -156,7 +158,8 @@ impl Process {
         seed: u64,
     ) -> Self {
         let nonces = Rng::new(seed);
-        let state = State { jobs: BTreeMap::new(), intake: None, is_retired: false, nonces };
+        let state =
+            State { jobs: BTreeMap::new(), intake: None, is_retired: false, taken: 0, nonces };
         Self { core, isolated, node, state: Mutex::new(state) }
     }
 
@@ -170,9 +173,27 @@ impl Process {
         self.state.lock().is_retired
     }
 
-    /// Lets the guest take attempts from a queue, until it finds the core idle.
-    pub(super) fn open(&self, queue: Arc<Queue>) {
-        self.state.lock().intake = Some(queue);
+    /// Lets the running attempts finish, and takes no others.
+    pub(super) fn retire(&self) {
+        let mut state = self.state.lock();
+        state.is_retired = true;
+        state.intake = None;
+    }
+
+    /// Whether the guest's memory and its last words may be those of more than one attempt.
+    pub(super) fn was_shared(&self) -> bool {
+        self.state.lock().taken > 1
+    }
+
+    /// Gives an idle instance its first attempt. With an `intake`, the guest takes further ones from
+    /// there until it finds the core idle.
+    pub(super) fn begin(self: &Arc<Self>, first: Waiting, intake: Option<Arc<Queue>>) {
+        {
+            let mut state = self.state.lock();
+            state.taken = 0;
+            state.intake = intake;
+        }
+        self.accept(first);
     }
 
     /// Takes the attempts that may share this instance.
@@ -183,7 +204,7 @@ impl Process {
         }
     }
 
-    pub(super) fn accept(self: &Arc<Self>, waiting: Waiting) {
+    fn accept(self: &Arc<Self>, waiting: Waiting) {
         let subject = waiting.subject();
         let Waiting { work, lease, taken, .. } = waiting;
         let job = Arc::new(Job::new(&self.node, subject));
@@ -200,6 +221,7 @@ impl Process {
 
             let entry = Entry { job: Arc::clone(&job), outcome: Some(sender), ended_at: None };
             state.jobs.insert(id, entry);
+            state.taken += 1;
             id
         });
 
@@ -315,7 +337,7 @@ impl Process {
             }
         }
 
-        if must_retire && !state.is_retired {
+        if must_retire {
             state.is_retired = true;
             state.intake = None;
             worker.hand_over();

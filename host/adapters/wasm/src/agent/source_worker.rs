@@ -91,6 +91,9 @@ pub(super) fn link(linker: &mut Linker<AgentState>) -> wasmtime::Result<()> {
         let state = store.data_mut();
         let process = Arc::clone(state.process()?);
         if takes_jobs {
+            if state.is_worn_out() {
+                process.retire();
+            }
             process.take_waiting();
         }
         state.scale_to(process.job_count());

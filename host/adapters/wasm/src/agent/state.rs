@@ -1,11 +1,13 @@
 //! The data in an instance's store, for which the other modules implement the host interfaces.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_types::progress::Listener;
 use quorate_types::rng::Rng;
 use quorate_types::routing::Metrics;
 use quorate_types::{Digest, Payload, TaskId, TraceId};
+use tokio::time::Instant;
 use wasmtime::component::{ResourceTable, ResourceTableError};
 use wasmtime_wasi::{WasiCtxBuilder, WasiCtxView, WasiView};
 use wasmtime_wasi_http::{WasiHttpCtxView, WasiHttpView};
@@ -35,6 +37,9 @@ const OUTPUTS_PER_SECOND_MAX: u32 = 1_000;
 /// The further WASI resources of an instance for each attempt that shares it: 32 HTTP requests.
 const HANDLES_PER_ATTEMPT: usize = 256;
 
+/// The time between checks of a busy instance, each of which may measure its `/tmp`.
+const LEAK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The core of a worker from source.
 pub(super) enum Link {
     /// The instance has yet to declare its handlers, which have this version.
@@ -60,6 +65,8 @@ pub(crate) struct AgentState {
     scale: usize,
     /// The time slices for which the guest has computed since it last waited.
     pub(super) busy_slices: u32,
+    /// The last time at which a busy instance was checked for leaks.
+    checked_at: Instant,
     /// Present for a worker from source.
     pub(super) gateway: Option<Arc<Gateway>>,
     wasi: Option<Box<Wasi>>,
@@ -112,6 +119,7 @@ impl AgentState {
             link: None,
             scale: 1,
             busy_slices: 0,
+            checked_at: Instant::now(),
             buffers: Buffers::new(limits.held_bytes_max, memory),
             env,
             limits,
@@ -165,6 +173,15 @@ impl AgentState {
         if attempts > self.scale {
             self.set_scale(attempts);
         }
+    }
+
+    /// Whether a further attempt might run out of something. A busy instance may never become idle.
+    pub(super) fn is_worn_out(&mut self) -> bool {
+        let is_due = self.checked_at.elapsed() >= LEAK_CHECK_INTERVAL;
+        if is_due {
+            self.checked_at = Instant::now();
+        }
+        self.limiter.reached_limit || (is_due && self.is_leaking())
     }
 
     /// Gives an idle instance the limits of one attempt. Returns false if its memory is too large.
@@ -246,6 +263,7 @@ impl AgentState {
     pub(super) fn start_serving(&mut self) {
         self.console.lock().start_serving();
         self.busy_slices = 0;
+        self.checked_at = Instant::now();
         self.limiter.is_shared = false;
         self.reset_limits();
     }

@@ -218,9 +218,15 @@ impl InstanceFiles {
                 None => context.preopened_dir(content.dir.path(), path, FsPerms::ReadOnly),
             }?;
         }
+
+        // An import makes thousands of small reads of files that the node has just unpacked. Handing
+        // each to another thread would take longer than the read.
+        context.allow_blocking_current_thread(true);
         for (path, content) in &self.code {
             context.preopened_dir(content.dir.path(), path, FsPerms::ReadOnly)?;
         }
+        context.allow_blocking_current_thread(false);
+
         if let Some(dir) = scratch.filter(|_dir| self.agent.has_tmp()) {
             context.preopened_dir(dir.join(TMP_DIR), TMP_PATH, FsPerms::ReadWrite)?;
         }

@@ -53,10 +53,10 @@ impl Reservation {
         taken.is_ok()
     }
 
-    /// Whether a quarter of the budget would still be free after `more` bytes.
-    pub(crate) fn leaves_a_quarter(&self, more: usize) -> bool {
+    /// Whether this part of the budget would still be free after `more` bytes.
+    pub(crate) fn leaves_free(&self, more: usize, percent: usize) -> bool {
         let taken = self.budget.taken.load(Ordering::Relaxed);
-        taken.saturating_add(more) <= self.budget.limit() / 4 * 3
+        taken.saturating_add(more) <= self.budget.limit() / 100 * (100 - percent)
     }
 
     /// Changes the reservation to `total`. Returns false if the budget has too little left.

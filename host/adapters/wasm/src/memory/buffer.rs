@@ -10,7 +10,7 @@ use super::budget::{MemoryBudget, Reservation};
 pub(crate) enum BufferError {
     #[error("it exceeds the limit of {} MiB", .0 >> 20)]
     TooLarge(usize),
-    #[error("the instance holds too many unread bodies")]
+    #[error("the instance holds too many unread bodies; read or cancel the body of each response")]
     InstanceFull,
     #[error("the node's agents have used up their shared memory budget")]
     NodeFull,

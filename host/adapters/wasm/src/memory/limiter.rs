@@ -56,10 +56,12 @@ impl MemoryLimiter {
     }
 
     /// The limit of a shared instance can exceed the node's budget, so beyond the limit of one attempt
-    /// it leaves a part of that to other instances.
+    /// it leaves a part of that to other instances. A large request stops earlier, because its instance
+    /// survives the refusal and keeps its memory.
     fn allows(&self, more: usize) -> bool {
         let total = self.memory_bytes.saturating_add(more);
-        let is_spare = || self.reservation.as_ref().is_none_or(|it| it.leaves_a_quarter(more));
+        let percent = if more > LARGE_BYTES { 50 } else { 25 };
+        let is_spare = || self.reservation.as_ref().is_none_or(|it| it.leaves_free(more, percent));
 
         total <= self.memory_bytes_max || (total <= self.scaled_bytes_max() && is_spare())
     }

@@ -4,11 +4,13 @@ use quorate_types::{Payload, TaskId};
 use quorate_wasm::{AgentFault, AgentHost, AgentLimits, Grants, Level};
 
 use crate::guests::source::Act;
-use crate::guests::source::Act::{Await, Block, Finish, Grow, Log, Send, Spin, Trap};
+use crate::guests::source::Act::{Await, Block, Finish, Grow, Log, Overreach, Send, Spin, Trap};
 use crate::source_worker::{SECRET, Worker};
 
 const REPORT_FIRST: Act<'_> =
     Send(r#"[[0, "seen"], [1, {"progress": {"done_ppm": 1, "note": ""}}]]"#, "");
+const REPORT_SECOND: Act<'_> =
+    Send(r#"[[0, "seen"], [2, {"progress": {"done_ppm": 1, "note": ""}}]]"#, "");
 const RETURN_SECOND: Act<'_> =
     Send(r#"[[0, "seen"], [2, {"return": {"result": [0, 4]}}], [2, "end"]]"#, "gold");
 /// The core ignores the commands for a job that it does not have.
@@ -130,6 +132,35 @@ async fn trap_charges_no_task_until_it_fails_alone() {
         assert!(reason.contains("unreachable"), "{reason}");
     }
     assert_eq!(worker.instances(), 3);
+}
+
+#[tokio::test]
+async fn crash_shows_a_caller_nothing_of_an_attempt_that_has_ended() {
+    let return_first = Send(r#"[[1, {"return": {"result": [0, 0]}}], [1, "end"]]"#, "");
+    let end_second = Send(r#"[[2, "end"]]"#, "");
+    let secret = Log("", "card 4242");
+    let script = [Await, secret, return_first, REPORT_SECOND, Block, end_second, Trap];
+    let worker = Worker::new(&script, Grants::ALL);
+    let [first, mut second, third] = [worker.call(), worker.task(1), worker.call()];
+
+    assert_eq!(first.outcome().await, DONE);
+    worker.node.has_requests(1).await;
+    second.cancel();
+
+    let reason = third.outcome().await.unwrap_err().to_string();
+    assert!(reason.contains("several attempts") && !reason.contains("4242"), "{reason}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn instance_that_has_reached_its_memory_limit_takes_no_more_attempts() {
+    let host = small_host();
+    let worker = Worker::on(&host, &[Await, Overreach, REPORT_FIRST, Await, Await], Grants::NONE);
+    let _first = worker.task(1);
+    worker.node.has_requests(1).await;
+
+    let _second = worker.task(2);
+    worker.node.has_requests(2).await;
+    assert_eq!(worker.instances(), 2);
 }
 
 #[tokio::test]

@@ -101,6 +101,7 @@ impl Worker {
         let node = Arc::new(Node::default());
         let started = Arc::new(AtomicUsize::new(0));
         let create = {
+            let component = Arc::clone(&component);
             let node = Arc::clone(&node);
             let started = Arc::clone(&started);
             move || {
@@ -108,7 +109,7 @@ impl Worker {
                 component.start(Arc::clone(&node) as _, 7)
             }
         };
-        Self { pool: WorkerPool::new(create, false), node, started }
+        Self { pool: WorkerPool::new(component, create, false), node, started }
     }
 
     /// The number of instances that have been started.

@@ -43,6 +43,8 @@ pub(crate) enum Act<'a> {
     Log(&'a str, &'a str),
     /// Asks for this many pages of memory, and traps if it does not get them.
     Grow(u32),
+    /// Asks for a gibibyte of memory, and goes on without it.
+    Overreach,
     Spin,
     Trap,
     /// Sends messages and their data.
@@ -101,6 +103,7 @@ pub(crate) fn interpreter(script: &[Act<'_>]) -> Vec<u8> {
             Act::Grow(pages) => format!(
                 "(if (i32.eq (memory.grow (i32.const {pages})) (i32.const -1)) (then unreachable))"
             ),
+            Act::Overreach => "(drop (memory.grow (i32.const 16384)))".to_owned(),
             Act::Spin => "(loop (br 0))".to_owned(),
             Act::Trap => "unreachable".to_owned(),
             Act::Send(messages, data) => {

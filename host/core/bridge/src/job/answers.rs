@@ -167,7 +167,7 @@ impl Job {
 
     /// Fails the job if its layer asks for more than it takes. Returns whether the job goes on.
     fn check_outbox(&mut self, cx: &mut Cx<'_>) -> bool {
-        let has_space = cx.outbox.len() <= cx.bytes_max;
+        let has_space = cx.outbox.len() <= cx.outbox_bytes_max;
         if !has_space {
             let failure = self.on_too_large(cx);
             self.fail(cx, failure);

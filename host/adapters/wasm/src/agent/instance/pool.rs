@@ -17,7 +17,8 @@ use tokio::time::{Instant, sleep};
 use super::AgentInstance;
 use super::worker::streamed;
 use crate::agent::env::Level;
-use crate::agent::process::{Process, Queue, Subject, Waiting};
+use crate::agent::host::AgentComponent;
+use crate::agent::process::{Line, Process, Queue, Subject, Waiting};
 use crate::agent::work::{AgentFault, Work};
 
 /// The time in which an instance must import the worker's code. A large package takes several seconds
@@ -39,6 +40,7 @@ const SUSPECTS_MAX: usize = 4_096;
 
 /// Runs the attempts of one version on as few instances as possible.
 pub struct WorkerPool {
+    component: Arc<AgentComponent>,
     create: Box<dyn Fn() -> AgentInstance + Send + Sync>,
     /// Whether each attempt gets a new instance.
     is_fresh: bool,
@@ -63,13 +65,20 @@ struct State {
 }
 
 impl WorkerPool {
-    /// `create` returns a new agent of a component that imports the core.
+    /// `create` returns a new agent of the component, which must import the core.
     pub fn new(
+        component: Arc<AgentComponent>,
         create: impl Fn() -> AgentInstance + Send + Sync + 'static,
         is_fresh: bool,
     ) -> Arc<Self> {
         let create = Box::new(create);
-        Arc::new(Self { create, is_fresh, queue: Arc::default(), state: Mutex::default() })
+        Arc::new(Self {
+            component,
+            create,
+            is_fresh,
+            queue: Arc::default(),
+            state: Mutex::default(),
+        })
     }
 
     /// Runs a call, or a task with its `lease`. `wanted` closes when the work is cancelled, and the
@@ -85,9 +94,15 @@ impl WorkerPool {
         let (taken, mut assignment) = oneshot::channel();
         let waiting = Waiting { work, lease, taken, queued_at: Instant::now() };
         let subject = waiting.subject();
-        let is_suspect = self.state.lock().suspects.contains(&subject);
+        let line = if self.state.lock().suspects.contains(&subject) {
+            Line::Suspect
+        } else if self.is_fresh {
+            Line::Isolated
+        } else {
+            Line::Shared
+        };
 
-        self.queue.push(waiting, self.is_fresh || is_suspect);
+        self.queue.push(waiting, line);
         self.dispatch();
 
         let mut assigned = tokio::select! {
@@ -129,7 +144,13 @@ impl WorkerPool {
     fn dispatch(self: &Arc<Self>) {
         let mut state = self.state.lock();
         let stalled_for = self.queue.stalled_for();
-        let alone_count = self.queue.alone_count();
+
+        // One crash can make a thousand suspects, whose instances must leave memory to other agents.
+        let is_running_one = state.busy > state.sharing;
+        let suspects_max =
+            if self.component.may_keep_idle() { usize::MAX } else { usize::from(!is_running_one) };
+        let alone_count =
+            self.queue.count(Line::Isolated) + self.queue.count(Line::Suspect).min(suspects_max);
 
         loop {
             let stall_max = match (state.sharing, state.idle.is_empty()) {
@@ -204,29 +225,27 @@ impl WorkerPool {
         state.coming -= 1;
         let count = if state.busy + state.coming > 0 { 1 } else { usize::MAX };
 
-        for (waiting, _is_alone) in std::iter::from_fn(|| self.queue.take_oldest()).take(count) {
+        for (waiting, _line) in std::iter::from_fn(|| self.queue.take_next(false)).take(count) {
             waiting.taken.send(Err(fault.clone())).ok();
         }
     }
 
     async fn serve(self: &Arc<Self>, process: &Arc<Process>, mut agent: AgentInstance) {
         self.queue.isolate(&process.isolated);
-        let (first, is_alone) = {
+        let (first, is_shared) = {
             let mut state = self.state.lock();
             state.coming -= 1;
-            let Some((first, is_alone)) = self.queue.take_oldest() else {
+            let Some((first, line)) = self.queue.take_next(state.sharing == 0) else {
                 return state.keep(agent);
             };
 
+            let is_shared = line == Line::Shared;
             state.busy += 1;
-            state.sharing += usize::from(!is_alone);
-            (first, is_alone)
+            state.sharing += usize::from(is_shared);
+            (first, is_shared)
         };
 
-        process.accept(first);
-        if !is_alone {
-            process.open(Arc::clone(&self.queue));
-        }
+        process.begin(first, is_shared.then(|| Arc::clone(&self.queue)));
         self.dispatch();
 
         let crash = agent.serve(process).await;
@@ -234,7 +253,7 @@ impl WorkerPool {
         // An attempt's retry must find the pool up to date, so the attempts end last.
         let mut state = self.state.lock();
         state.busy -= 1;
-        state.sharing -= usize::from(!is_alone);
+        state.sharing -= usize::from(is_shared);
         if crash.is_some() {
             state.suspect(&process.unfinished());
         } else if !self.is_fresh {

@@ -26,7 +26,7 @@ use crate::limits::Slice;
 /// The end of an instance that still had attempts.
 pub(super) struct Crash {
     fault: AgentFault,
-    /// Whether more than one handler may have been running, so that the culprit is unknown.
+    /// Whether the instance has run several attempts, so that the culprit is unknown.
     was_shared: bool,
 }
 
@@ -79,7 +79,7 @@ impl AgentInstance {
 
         self.env.log(Level::Error, &fault.to_string());
         process.finish_ended();
-        Some(Crash { fault, was_shared: process.job_count() > 1 })
+        Some(Crash { fault, was_shared: process.was_shared() })
     }
 
     /// Runs work on a deployment that release 0.1.0 has stored, whose library uses the gateway's routes.
@@ -158,9 +158,10 @@ async fn run_guest(instance: &mut LiveInstance) -> wasmtime::Result<()> {
 /// Stops a guest that has kept several attempts from running for too long. One that has a single
 /// attempt may compute until that attempt's timeout.
 fn on_slice_ended(state: &mut AgentState) -> wasmtime::Result<UpdateDeadline> {
-    state.busy_slices = state.busy_slices.saturating_add(1);
+    let is_shared = state.process()?.job_count() > 1;
+    state.busy_slices = if is_shared { state.busy_slices + 1 } else { 0 };
 
-    if state.busy_slices > state.limits.busy_slices_max && state.process()?.job_count() > 1 {
+    if state.busy_slices > state.limits.busy_slices_max {
         bail!("a handler has computed for too long without letting the other attempts run");
     }
     Ok(UpdateDeadline::Yield(1))

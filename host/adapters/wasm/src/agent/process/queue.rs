@@ -54,6 +54,16 @@ impl Waiting {
     }
 }
 
+/// The company that an attempt may have.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::agent) enum Line {
+    Shared,
+    /// Its handler or its deployment asks for an instance of its own.
+    Isolated,
+    /// It runs alone, because it may have crashed an instance.
+    Suspect,
+}
+
 #[derive(Default)]
 pub(in crate::agent) struct Queue {
     lines: Mutex<Lines>,
@@ -62,64 +72,71 @@ pub(in crate::agent) struct Queue {
 
 #[derive(Default)]
 struct Lines {
-    /// The attempts that need an instance each.
-    alone: VecDeque<Waiting>,
     shared: VecDeque<Waiting>,
-    /// Unknown until the first instance has loaded the code.
-    isolated: Option<BTreeSet<String>>,
+    isolated: VecDeque<Waiting>,
+    suspects: VecDeque<Waiting>,
+    /// The isolated capabilities, which are unknown until the first instance has loaded the code.
+    capabilities: Option<BTreeSet<String>>,
     /// The last time at which an instance has taken from `shared`.
     taken_at: Option<Instant>,
 }
 
 impl Lines {
-    fn push(&mut self, waiting: Waiting, is_alone: bool) {
-        let is_isolated = self.isolated.as_ref().is_some_and(|names| waiting.is_for_any(names));
-        if is_alone || is_isolated {
-            self.alone.push_back(waiting);
-        } else {
-            self.shared.push_back(waiting);
+    const fn get(&mut self, line: Line) -> &mut VecDeque<Waiting> {
+        match line {
+            Line::Shared => &mut self.shared,
+            Line::Isolated => &mut self.isolated,
+            Line::Suspect => &mut self.suspects,
         }
+    }
+
+    fn push(&mut self, waiting: Waiting, line: Line) {
+        let is_isolated = self.capabilities.as_ref().is_some_and(|names| waiting.is_for_any(names));
+        let line = if line == Line::Shared && is_isolated { Line::Isolated } else { line };
+        self.get(line).push_back(waiting);
     }
 }
 
 impl Queue {
-    pub(in crate::agent) fn push(&self, waiting: Waiting, is_alone: bool) {
-        self.lines.lock().push(waiting, is_alone);
+    pub(in crate::agent) fn push(&self, waiting: Waiting, line: Line) {
+        self.lines.lock().push(waiting, line);
         self.has_arrival.notify_waiters();
     }
 
     /// Learns which capabilities need an instance for each attempt.
     pub(in crate::agent) fn isolate(&self, capabilities: &BTreeSet<String>) {
         let mut lines = self.lines.lock();
-        if lines.isolated.is_some() {
+        if lines.capabilities.is_some() {
             return;
         }
 
-        lines.isolated = Some(capabilities.clone());
+        lines.capabilities = Some(capabilities.clone());
         for waiting in std::mem::take(&mut lines.shared) {
-            lines.push(waiting, false);
+            lines.push(waiting, Line::Shared);
         }
     }
 
     pub(in crate::agent) fn remove_cancelled(&self) {
         let mut lines = self.lines.lock();
-        lines.alone.retain(|waiting| !waiting.taken.is_closed());
-        lines.shared.retain(|waiting| !waiting.taken.is_closed());
+        for line in [Line::Shared, Line::Isolated, Line::Suspect] {
+            lines.get(line).retain(|waiting| !waiting.taken.is_closed());
+        }
     }
 
-    /// Takes the attempt that has waited longest, and tells whether it must run alone.
-    pub(in crate::agent) fn take_oldest(&self) -> Option<(Waiting, bool)> {
+    /// Takes the attempt that has waited longest. With `prefers_shared`, the attempts that may share an
+    /// instance go first, since one instance then serves them all.
+    pub(in crate::agent) fn take_next(&self, prefers_shared: bool) -> Option<(Waiting, Line)> {
         let mut lines = self.lines.lock();
-        let is_alone = match (lines.alone.front(), lines.shared.front()) {
-            (Some(alone), Some(shared)) => alone.queued_at <= shared.queued_at,
-            (alone, _shared) => alone.is_some(),
-        };
-        if is_alone {
-            return Some((lines.alone.pop_front()?, true));
-        }
+        let heads = [Line::Shared, Line::Isolated, Line::Suspect].into_iter().filter_map(|line| {
+            let is_preferred = prefers_shared && line == Line::Shared;
+            Some((line, (!is_preferred, lines.get(line).front()?.queued_at)))
+        });
+        let (line, _rank) = heads.min_by_key(|(_line, rank)| *rank)?;
 
-        lines.taken_at = Some(Instant::now());
-        Some((lines.shared.pop_front()?, false))
+        if line == Line::Shared {
+            lines.taken_at = Some(Instant::now());
+        }
+        Some((lines.get(line).pop_front()?, line))
     }
 
     pub(super) fn take_shared(&self, count_max: usize) -> Vec<Waiting> {
@@ -142,8 +159,8 @@ impl Queue {
         }
     }
 
-    pub(in crate::agent) fn alone_count(&self) -> usize {
-        self.lines.lock().alone.len()
+    pub(in crate::agent) fn count(&self, line: Line) -> usize {
+        self.lines.lock().get(line).len()
     }
 
     /// The time for which attempts that may share an instance have waited, without any being taken.

@@ -79,8 +79,10 @@ impl HostedAgent {
         evict: impl Fn(&AgentComponent) -> bool,
     ) -> Result<Payload, AgentFault> {
         let (_version, incarnation, role) = &of;
-        let create =
-            || WorkerPool::new(self.factory(&component, role.clone(), *incarnation), self.fresh);
+        let create = || {
+            let factory = self.factory(&component, role.clone(), *incarnation);
+            WorkerPool::new(Arc::clone(&component), factory, self.fresh)
+        };
         let pool = self.idle().pool_of(&of, &component, create);
 
         let result = pool.run(work, lease, reader, wanted).await;
