@@ -314,6 +314,11 @@ async fn signature_covers_the_layers_and_a_release_keeps_them() {
     cluster.run(&format!("cluster restore {dir}/backup -f {dir}/node-1/node.toml"));
     start_all(&mut cluster).await;
 
+    // A team may read a release before it has deployed it.
+    let created = cluster.run("token create team --role operator -n team");
+    let team = client(cluster.urls(), created.lines().next().expect("a secret"));
+    assert!(team.has_blob(worker.packages_digest()).await.expect("an answer"));
+
     cluster.run(&format!("plugin pull app@1.0.0 --to {dir}/pulled.wasm"));
     assert!(fs::read(cluster.path("pulled.wasm")).expect("readable") == signed);
     cluster.run("agent deploy app@1.0.0");

@@ -58,6 +58,11 @@ impl Views {
         all.filter(move |namespace| !bars.is_barred(blob, namespace))
     }
 
+    /// The plugins of the registry that mention the blob.
+    pub fn releases_mentioning(&self, blob: Digest, index: &AttachmentIndex) -> Vec<Digest> {
+        index.containers_of(blob).filter(|container| self.system().is_release(*container)).collect()
+    }
+
     /// The namespaces whose content is in a container.
     fn containing<'a>(&'a self, container: Digest, bars: &'a Self) -> impl Iterator<Item = String> {
         let of_keys = self.shards().flat_map(move |it| it.shard.kv.blob_refs.mentioners(container));
@@ -107,8 +112,11 @@ impl Ledger {
 
         let all = active.chain(others.map(|history| &history.slot));
         let mut scopes = all.filter_map(|slot| PolicySlotName::parse(slot)?.scope.namespace);
-        scopes.any(|namespace| namespaces.contains(&namespace))
-            || self.system.tables().registry.releases().any(|release| release.digest == blob)
+        scopes.any(|namespace| namespaces.contains(&namespace)) || self.is_release(blob)
+    }
+
+    fn is_release(&self, blob: Digest) -> bool {
+        self.system.tables().registry.releases().any(|release| release.digest == blob)
     }
 
     /// The namespace of a pack. For a pack of sessions, this searches for one of its stubs.

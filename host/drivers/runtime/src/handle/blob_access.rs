@@ -10,6 +10,7 @@ use futures::future::try_join;
 use openraft_rt::AsyncRuntime;
 use quorate_ledger::{AttachmentIndex, Views, mentions};
 use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
+use quorate_types::layers::Layers;
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::service::{BlobAccess, BlobRightsChange, ReplyFuture};
 use quorate_types::task::NAMESPACE_DEFAULT;
@@ -157,6 +158,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
             if may_read(blob, index.views(), &index, &current) {
                 continue;
             }
+            if self.is_layer_of(blob, current.releases_mentioning(blob, &index)).await? {
+                continue;
+            }
 
             // An upload that names no namespace is in the default one, until a record refers to it.
             // Its owner is recorded only now, so that the upload itself needs no log entry.
@@ -172,6 +176,16 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
             }
         }
         Ok(unreadable)
+    }
+
+    /// A release is published with its layers, but not with other blobs that its source mentions.
+    async fn is_layer_of(&self, blob: Digest, releases: Vec<Digest>) -> Result<bool, RequestError> {
+        for release in releases {
+            if Layers::named_by(&self.get_blob(release).await?).any(|layer| layer == blob) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     async fn record_upload(&self, owner: BTreeSet<String>, blob: Digest) -> Done {
