@@ -46,6 +46,13 @@ class Answers(unittest.TestCase):
         self.assertEqual(self.answer("date", "de-DE").text, "5.1.2027")
         self.assertEqual(self.answer("named-locale").text, "tammikuu")
 
+    def test_a_list_that_nothing_uses_declares_locales(self):
+        self.assertEqual(self.answer("date", "de-CH").text, "5.1.2027")
+
+    def test_a_region_may_have_other_digits_than_its_language(self):
+        self.assertEqual(self.answer("amount", "ar-EG").text, "١٬٢٣٤٫٥")
+        self.assertEqual(self.answer("date", "ar-EG").text, "٥\u200f/١\u200f/٢٠٢٧")
+
     def test_a_locale_without_data_is_refused(self):
         id = self.space.client.submit("date", "hu-HU", attempts=1)
         error = self.space.client.wait(id, timeout=TIMEOUT).error

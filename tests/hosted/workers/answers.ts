@@ -27,6 +27,8 @@ worker.task("numbers", () => [(1234567.891).toLocaleString("de-DE"), (0.256).toL
 worker.task("sorting", () => ["de", "sv"].map((locale) => ["z", "ä", "B", "a"].sort((one, other) => one.localeCompare(other, locale)).join("")));
 worker.task("list", ({ text: locale }) => new Intl.ListFormat(locale).format(["España", "Francia", "Italia"]));
 worker.task("percent-unit", ({ text: locale }) => (11).toLocaleString(locale, { style: "unit", unit: "percent" }));
+export const CUSTOMERS_LOCALES = ["ar-EG", "de-CH"];
+worker.task("amount", ({ text: locale }) => (1234.5).toLocaleString(locale));
 worker.task("named-locale", () => LATE.toLocaleDateString("fi-FI", { timeZone: "UTC", month: "long" }));
 
 worker.task("fetch", async () => {

@@ -39,7 +39,8 @@ async function packageWorker() {
   write(out, "app/worker.js", text);
   write(out, "app/worker.lines", JSON.stringify(lines));
 
-  const [interpreter, layer] = await Promise.all([buildInterpreter(), buildLayer({ source: text, imported: modules, packages, variables })]);
+  const building = buildLayer({ source: text, files: watched, imported: modules, packages, variables });
+  const [interpreter, layer] = await Promise.all([buildInterpreter(), building]);
   const folders = { app: path.join(out, "app"), quorate: layer };
   return {
     ...(await describeWorker(path.basename(entry), { folders, library, shapes, variables })),

@@ -24,14 +24,16 @@ const TRIGGERS = [
 ];
 
 /** Returns the layer's folder, or null if the worker needs none. `packages` is their bundle, if any. */
-export async function buildLayer({ source, imported, packages, variables }) {
+export async function buildLayer({ source, files, imported, packages, variables }) {
   const texts = [source, packages?.text ?? "", Object.keys(variables).join(" ")];
   const triggered = TRIGGERS.flatMap(([words, names]) => (texts.some((text) => words.test(text)) ? names : []));
   const wanted = [...new Set([...imported, ...(packages?.modules ?? []), ...triggered])];
   const names = wanted.filter((name) => name !== "quorate" && !SNAPSHOT_MODULES.includes(name)).sort();
   if (names.length === 0 && !packages) return null;
 
-  const locales = names.includes(INTL_MODULES[0]) ? localesIn(source, variables) : undefined;
+  // The bundle lacks unused code, such as a list that only declares the locales.
+  const written = () => [...files].filter((file) => /\.[cm]?[jt]sx?$/.test(file)).map((file) => fs.readFileSync(file, "utf8"));
+  const locales = names.includes(INTL_MODULES[0]) ? localesIn([source, ...written()].join("\n"), variables) : undefined;
   const data = Object.entries(packages?.data ?? {});
   const key = digestOf(modulesDigest(), names, locales, packages?.text, packages?.lines, data.length > 0 && packages.stamp);
 

@@ -77,7 +77,7 @@ function patternOf(data, options, chosenCycle) {
   const zoneAlone = { parts: [{ type: "timeZoneName", style: timeZoneName }], resolved: { timeZoneName } };
   const date = find(only(wanted, Object.keys(DATE_OPTIONS)));
   const time = find(only(wanted, Object.keys(TIME_OPTIONS))) ?? zoneAlone;
-  if (!date) throw refusal(`an era without a date in Intl.${NAME}`);
+  if (!date) throw refusal(`an era with these options of Intl.${NAME}`);
 
   const pieces = data.joins[joinStyleOf(options)].split(/(\{date\}|\{time\})/);
   const parts = pieces.flatMap((piece) => ({ "{date}": date.parts, "{time}": time.parts })[piece] ?? piece);

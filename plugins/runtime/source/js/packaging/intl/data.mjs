@@ -24,8 +24,14 @@ const EXTRACTORS = [
   ...["date-options", "weights"].map((name) => `modules/intl/${name}.js`),
 ];
 
-// Locales with the same key have the same data, such as de and de-DE.
-const keyOf = (tag) => new Intl.Locale(tag).minimize().baseName;
+const digitsOf = (tag) => new Intl.NumberFormat(tag).resolvedOptions().numberingSystem;
+
+// Locales with the same key have the same data, such as de and de-DE. But ar-EG has other digits than ar.
+function keyOf(tag) {
+  const shortest = new Intl.Locale(tag).minimize().baseName;
+  return digitsOf(shortest) === digitsOf(tag) ? shortest : tag;
+}
+
 const isKnown = (tag) => Intl.DateTimeFormat.supportedLocalesOf(tag, { localeMatcher: "lookup" }).length > 0;
 
 /** The keys of the locales that a worker gets. */

@@ -61,6 +61,9 @@ export function datePatternsOf(locale) {
 
   for (const options of wantedOptions()) {
     const format = formatOf(options);
+    // V8 does not know the year of a week, which some patterns of de-CH have, and aborts in `formatToParts`.
+    if (options.year && !format.resolvedOptions().year) continue;
+
     const sampled = SAMPLES.map((time) => format.formatToParts(time));
     const parts = sampled[0].map(({ type, value }, at) => {
       if (type === "literal") return value;
