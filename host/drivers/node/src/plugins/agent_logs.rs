@@ -76,7 +76,12 @@ impl Buffers {
         let buffers = self.by_source.iter().filter(|((own, _name), _buffer)| own == namespace);
         let lines = buffers.flat_map(|(_source, buffer)| &buffer.lines);
 
-        let mut lines: Vec<_> = lines.filter(|line| line.task == Some(task)).collect();
+        // A worker reports a task's failure from outside its handler, and names the task in the text.
+        let id = task.to_string();
+        let is_about =
+            |line: &&LogLine| line.task.map_or_else(|| line.text.contains(&id), |own| own == task);
+
+        let mut lines: Vec<_> = lines.filter(is_about).collect();
         lines.sort_by_key(|line| line.at);
         lines
     }
@@ -213,6 +218,10 @@ mod tests {
         };
         assert_eq!(text(10), "ad");
         assert_eq!(text(1), "d");
+
+        let failure = format!("{}: task failed", TaskId(1));
+        logs.writer("team", "first", "first").write(Level::Warn, &failure);
+        assert_eq!(text(1), failure);
     }
 
     #[test]
