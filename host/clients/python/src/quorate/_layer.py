@@ -66,7 +66,9 @@ class Layer:
         self._on_news = on_news
 
         self._commands: list[str] = []
-        self._data = bytearray()
+        # Joining a single part copies nothing, and a sandbox has no memory for copies of a large one.
+        self._parts: list[bytes] = []
+        self._length = 0
         # Whether there is more to send than a `seen`, which can wait.
         self.is_due = False
         self._is_flushing = False
@@ -82,9 +84,10 @@ class Layer:
 
     def attach(self, data: bytes) -> str:
         """Returns the span, in JSON, by which the next command refers to `data`."""
-        start = len(self._data)
-        self._data += data
-        return f"[{start},{len(self._data)}]"
+        start = self._length
+        self._parts.append(bytes(data))
+        self._length += len(self._parts[-1])
+        return f"[{start},{self._length}]"
 
     def end(self, job: int) -> None:
         del self.jobs[job]
@@ -186,9 +189,10 @@ class Layer:
             return
 
         messages = f"[{','.join(self._commands)}]"
-        data = bytes(self._data)
+        data = b"".join(self._parts)
         self._commands.clear()
-        self._data.clear()
+        self._parts.clear()
+        self._length = 0
         self.is_due = False
 
         if not messages.isascii():
