@@ -29,7 +29,7 @@ WORKFLOWS = 1000
 CLIENTS = 16
 TURNS = 1000
 TOKENS = 50
-TIMEOUT = 600
+TIMEOUT = 300
 # The manual's Pydantic AI chat gets this handler, so that a reply shows which edit is running.
 EDIT_HANDLER = """
 @worker.task("edit")
