@@ -95,8 +95,9 @@ class Projects(Installation):
         self.in_project(f"quorate agent deploy {entry}")
         self.assertEqual([it for it in files if it.read_bytes() != before[it]], [])
 
-        submit = ["task", "submit", "--capability", "report", "--attempts", "1", "--wait"]
-        return json.loads(self.output("quorate", *submit, "--input", question))
+        submit = ["task", "submit", "--capability", "report", "--attempts", "1"]
+        task = self.output("quorate", *submit, "--input", question).strip()
+        return json.loads(self.output("quorate", "task", "output", task))
 
     def lock_uv_project(self) -> None:
         """The lock keeps idna 3.7, although the project comes to allow newer versions."""
