@@ -210,7 +210,7 @@ impl WorkerPool {
 
         match started {
             Ok(()) => Ok(agent),
-            // The code may fail only for now, so this is no crash, which would restart the replica.
+            // An import can fail temporarily. Reporting a crash would restart the whole replica.
             Err(AgentFault::Start(reason)) => {
                 agent.env.log(Level::Error, &AgentFault::Start(reason.clone()).to_string());
                 Err(AgentFault::Failed(reason))

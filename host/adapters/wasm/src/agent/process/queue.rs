@@ -54,13 +54,13 @@ impl Waiting {
     }
 }
 
-/// The company that an attempt may have.
+/// Whether an attempt may share an instance. The queue has a line for each case.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::agent) enum Line {
     Shared,
-    /// Its handler or its deployment asks for an instance of its own.
+    /// The handler or the deployment asks for an instance for each attempt.
     Isolated,
-    /// It runs alone, because it may have crashed an instance.
+    /// The attempt runs alone, because an earlier one may have crashed an instance.
     Suspect,
 }
 

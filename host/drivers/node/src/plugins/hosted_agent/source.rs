@@ -106,7 +106,7 @@ impl HostedAgent {
         let waiting = self.idle().take_version(&of, &component, self.free.available_permits());
         let mut instance = match self.ready(&component, waiting, &of, evict).await {
             Ok(instance) => instance,
-            // The code may fail only for now, and the running attempts must not be restarted.
+            // An import can fail temporarily. Reporting a crash would restart the running attempts.
             Err(AgentFault::Start(reason)) => return Err(AgentFault::Failed(reason)),
             Err(fault) => return Err(fault),
         };
