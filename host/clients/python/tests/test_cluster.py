@@ -329,6 +329,8 @@ class Workers(Case):
             self.assertEqual(seen["parent"], f"00-{trace}-{span}-01")
             self.assertEqual(self.client.task(seen["child"]).record["spec"]["trace"], trace)
 
+        self.assertEqual(seen["tries"], [["step flaky", "ValueError: down"], ["step flaky", None]])
+
     # The name sorts last, because the cluster has one node less afterwards.
     def test_zz_killed_node_loses_nothing(self):
         # With two URLs, the worker starts at the node that is killed.

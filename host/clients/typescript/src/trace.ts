@@ -44,7 +44,7 @@ export function withTraceparent<T>(traceparent: string | undefined, body: () => 
   return storage.run(traceparent, body);
 }
 
-/** Ends a handler's span, with the error that has ended its attempt. */
+/** Ends the span of a handler or a step, with the error that has ended it. */
 export type EndSpan = (failure?: { error: unknown }) => void;
 
 /** Runs `start` in the job's trace. It gets a function to call at the end, if there is a span. */
@@ -58,11 +58,23 @@ export function inHandlerSpan(job: Job, start: (endSpan?: EndSpan) => void): voi
   const options = { kind: token === undefined ? otel.SpanKind.SERVER : otel.SpanKind.CONSUMER };
 
   otel.trace.getTracer("quorate").startActiveSpan(name, options, parent, (span) => {
-    const endSpan: EndSpan = (failure) => {
-      const code = otel.SpanStatusCode.ERROR;
-      if (failure) span.setStatus({ code, message: describe(failure.error) });
-      span.end();
-    };
-    withTraceparent(traceparent, () => start(endSpan));
+    withTraceparent(traceparent, () => start(ending(otel, span)));
   });
+}
+
+/** Runs one try of a step. It has a span if the application records the span around it. */
+export function inStepSpan<T>(name: string, start: (endSpan?: EndSpan) => T): T {
+  if (!otel?.trace.getActiveSpan()?.isRecording()) return start();
+
+  const tracer = otel.trace.getTracer("quorate");
+  const options = { attributes: { "quorate.step": name } };
+  return tracer.startActiveSpan(`step ${name}`, options, (span) => start(ending(otel, span)));
+}
+
+function ending(api: typeof OpenTelemetry, span: OpenTelemetry.Span): EndSpan {
+  return (failure) => {
+    const code = api.SpanStatusCode.ERROR;
+    if (failure) span.setStatus({ code, message: describe(failure.error) });
+    span.end();
+  };
 }

@@ -283,11 +283,17 @@ scenario("a trace continues through handlers", async ({ name, start }) => {
     const id = await withTraceparent(`00-${trace}-00000000000000aa-01`, () =>
       client.submit(capability),
     );
-    const { parent, child } = (await result(id)).json();
+    const { parent, child, tries } = (await result(id)).json();
     const { token } = (await client.request("GET", `/v1/tasks/${id}/why`)).decisions.at(-1);
     const span = createHash("sha256").update(`${id}/${token}`).digest("hex").slice(0, 16);
     assert.equal(parent, `00-${trace}-${span}-01`);
     assert.equal((await client.task(child)).spec.trace, trace);
+    if (capability === "traced") {
+      assert.deepEqual(tries, [
+        ["step flaky", "Error: down"],
+        ["step flaky", null],
+      ]);
+    }
   }
 });
 

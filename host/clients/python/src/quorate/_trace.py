@@ -3,7 +3,7 @@
 import hashlib
 import secrets
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import cache
 from importlib import import_module
@@ -87,6 +87,19 @@ def _recorded_span(
         tracer = trace.get_tracer("quorate")
         with tracer.start_as_current_span(name, parent, kind):
             yield
+
+
+def step_span(name: str) -> AbstractContextManager[object]:
+    """Covers one try of a step, if the application records the span around it."""
+    found = _opentelemetry()
+    if not found or not found.trace.get_current_span().is_recording():
+        return nullcontext()
+
+    tracer = found.trace.get_tracer("quorate")
+    span: AbstractContextManager[object] = tracer.start_as_current_span(
+        f"step {name}", attributes={"quorate.step": name}
+    )
+    return span
 
 
 def flush() -> None:

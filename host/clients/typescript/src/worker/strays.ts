@@ -4,7 +4,7 @@ import { localContext } from "../async-context.js";
 import type { Try } from "../workflow/tries.js";
 
 export interface Owner {
-  readonly facts: { readonly id: string };
+  readonly facts: { readonly id: string; readonly job: number };
   /** Takes an uncaught exception or unhandled rejection. Returns false to leave it to Node.js. */
   onStray(error: unknown, step: Try | undefined): boolean;
 }
@@ -26,6 +26,15 @@ export function currentStep(owner: Owner): Try | undefined {
 /** The id of the job that has started the calling code. A sandbox labels log lines with it. */
 export function currentJobId(): string | undefined {
   return scopes.getStore()?.owner.facts.id;
+}
+
+/** The core's numbers for the calling code, as `JOB` or `JOB/TRY`. A sandbox labels requests with them. */
+export function currentOrigin(): string | undefined {
+  const scope = scopes.getStore();
+  if (!scope) return undefined;
+
+  const { job } = scope.owner.facts;
+  return scope.step ? `${job}/${scope.step.id}` : `${job}`;
 }
 
 let workers = 0;

@@ -5,6 +5,7 @@ import { TimedOutError } from "../errors.js";
 import { Holder } from "../held.js";
 import { encodeResult } from "../stored/results.js";
 import { TIMER_MS_MAX } from "../time.js";
+import { type EndSpan, inStepSpan } from "../trace.js";
 import type { Attempt } from "../worker/attempt.js";
 import { raisedByStep } from "../worker/failure.js";
 import { runAs } from "../worker/strays.js";
@@ -21,6 +22,7 @@ export class Try {
   readonly locks = new Holder();
   readonly #plan: StepPlan;
   #limit?: AbortController;
+  #endSpan?: EndSpan;
 
   constructor(
     private readonly attempt: Attempt,
@@ -51,6 +53,12 @@ export class Try {
     this.#inside(() => this.#limit?.abort(reason));
   }
 
+  /** A try without an outcome was aborted. */
+  endSpan(outcome: TryOutcome = "cancelled"): void {
+    if (outcome === "cancelled") this.#endSpan?.({ error: outcome });
+    else this.#endSpan?.("failure" in outcome ? { error: outcome.failure.summary } : undefined);
+  }
+
   /** Does not wait for a function that ignores its signal. */
   async #callWithSignal(): Promise<unknown> {
     const { signal } = (this.#limit = new AbortController());
@@ -73,7 +81,11 @@ export class Try {
 
   #call(...signal: AbortSignal[]): unknown {
     const { body } = this.#plan;
-    return this.#inside(() => this.locks.run(() => body(...signal)));
+    const start = (endSpan?: EndSpan) => {
+      this.#endSpan = endSpan;
+      return this.locks.run(() => body(...signal));
+    };
+    return this.#inside(() => inStepSpan(this.name, start));
   }
 
   #inside(action: () => unknown): unknown {
@@ -145,6 +157,7 @@ export class Tries {
   #end(current: Try, outcome?: TryOutcome): void {
     const { port, isOpen } = this.attempt;
     current.isOver = true;
+    current.endSpan(outcome);
     this.#running.delete(current.operation);
     if (outcome) port.send({ end_try: { step: current.operation.id, outcome } });
 

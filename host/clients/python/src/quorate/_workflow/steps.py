@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from .. import _failure, _loops
+from .. import _failure, _loops, _trace
 from .._errors import Cancelled, LockLostError, TimedOutError
 from .._layer import Layer, quoted, to_command
 from .._link import Json
@@ -152,7 +152,8 @@ class Steps:
         try:
             if this_try.is_cancelled:
                 raise asyncio.CancelledError
-            value = await self._call(this_try)
+            with _trace.step_span(this_try.name):
+                value = await self._call(this_try)
         except BaseException as error:  # noqa: BLE001 - the core decides what follows
             outcome = self._failure_of(this_try, error)
         else:
