@@ -4,7 +4,9 @@ use quorate_types::{Payload, TaskId};
 use quorate_wasm::{AgentFault, AgentHost, AgentLimits, Grants, Level};
 
 use crate::guests::source::Act;
-use crate::guests::source::Act::{Await, Block, Finish, Grow, Log, Overreach, Send, Spin, Trap};
+use crate::guests::source::Act::{
+    Await, AwaitAll, AwaitStart, AwaitStop, Block, Finish, Grow, Log, Overreach, Send, Spin, Trap,
+};
 use crate::source_worker::{SECRET, Worker};
 
 const REPORT_FIRST: Act<'_> =
@@ -46,9 +48,10 @@ async fn attempts_share_an_instance_and_get_their_own_outcomes() {
     assert_eq!(worker.instances(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn busy_instance_takes_a_later_attempt() {
-    let worker = Worker::new(&[Await, REPORT_FIRST, Await, RETURN_SECOND, Block], Grants::NONE);
+    let script = [Await, REPORT_FIRST, AwaitStart(2), RETURN_SECOND, Block];
+    let worker = Worker::new(&script, Grants::NONE);
     let _first = worker.task(1);
     worker.node.has_requests(1).await;
 
@@ -73,7 +76,7 @@ async fn blocked_instance_gets_no_new_attempt() {
 
 #[tokio::test]
 async fn isolated_capability_gets_an_instance_for_each_attempt() {
-    let worker = Worker::new(&[Await, REPORT_FIRST, Await], Grants::NONE);
+    let worker = Worker::new(&[Await, REPORT_FIRST, AwaitAll], Grants::NONE);
     let _attempts = [worker.task_of(1, "hermit"), worker.task_of(2, "hermit"), worker.task(3)];
 
     worker.node.has_requests(3).await;
@@ -83,7 +86,7 @@ async fn isolated_capability_gets_an_instance_for_each_attempt() {
 #[tokio::test]
 async fn cancel_leaves_the_other_attempt_running() {
     let end_first = Send(r#"[[1, "end"]]"#, "");
-    let script = [Await, REPORT_FIRST, Block, end_first, RETURN_SECOND, Finish];
+    let script = [Await, REPORT_FIRST, AwaitStop(1), end_first, RETURN_SECOND, Finish];
     let worker = Worker::new(&script, Grants::NONE);
     let mut cancelled = worker.task(1);
     let other = worker.call();
@@ -99,8 +102,7 @@ async fn cancel_leaves_the_other_attempt_running() {
 #[tokio::test(start_paused = true)]
 async fn handler_that_ignores_its_cancel_retires_the_instance_without_harming_another() {
     let end_second = Send(r#"[[2, "end"]]"#, "");
-    // The news are the first job's stop, the warning that it is stuck, and the second job's stop.
-    let script = [Await, REPORT_FIRST, Await, Await, Await, end_second, Await];
+    let script = [Await, REPORT_FIRST, AwaitStop(2), end_second, AwaitAll];
     let worker = Worker::new(&script, Grants::NONE);
     let mut stuck = worker.task(1);
     let mut other = worker.task(2);
@@ -139,7 +141,7 @@ async fn crash_shows_a_caller_nothing_of_an_attempt_that_has_ended() {
     let return_first = Send(r#"[[1, {"return": {"result": [0, 0]}}], [1, "end"]]"#, "");
     let end_second = Send(r#"[[2, "end"]]"#, "");
     let secret = Log("", "card 4242");
-    let script = [Await, secret, return_first, REPORT_SECOND, Block, end_second, Trap];
+    let script = [Await, secret, return_first, REPORT_SECOND, AwaitStop(2), end_second, Trap];
     let worker = Worker::new(&script, Grants::ALL);
     let [first, mut second, third] = [worker.call(), worker.task(1), worker.call()];
 
@@ -154,7 +156,7 @@ async fn crash_shows_a_caller_nothing_of_an_attempt_that_has_ended() {
 #[tokio::test(start_paused = true)]
 async fn instance_that_has_reached_its_memory_limit_takes_no_more_attempts() {
     let host = small_host();
-    let worker = Worker::on(&host, &[Await, Overreach, REPORT_FIRST, Await, Await], Grants::NONE);
+    let worker = Worker::on(&host, &[Await, Overreach, REPORT_FIRST, AwaitAll], Grants::NONE);
     let _first = worker.task(1);
     worker.node.has_requests(1).await;
 

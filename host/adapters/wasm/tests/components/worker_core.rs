@@ -6,7 +6,7 @@ use quorate_types::worker_stream::WorkRequest;
 use quorate_wasm::{AgentFault, Grant, Grants};
 
 use crate::guests::source::Act;
-use crate::guests::source::Act::{Await, Configure, Finish, Flood, Send};
+use crate::guests::source::Act::{Await, AwaitStop, Configure, Finish, Flood, Send};
 use crate::source_worker::{SECRET, Worker, grant};
 
 const RETURN: Act<'_> =
@@ -49,7 +49,7 @@ async fn failure_loses_its_secret() {
 
 #[tokio::test]
 async fn journal_needs_its_grant() {
-    let script = [Await, SLEEP, Await, END, Finish];
+    let script = [Await, SLEEP, AwaitStop(1), END, Finish];
 
     let granted = Worker::new(&script, Grants::from_iter([Grant::Journal]));
     granted.task(7).outcome().await.unwrap();
@@ -64,7 +64,7 @@ async fn journal_needs_its_grant() {
 #[tokio::test]
 async fn cancel_wakes_the_guest_and_keeps_its_instance() {
     let report = Send(r#"[[0, "seen"], [1, {"progress": {"done_ppm": 1, "note": ""}}]]"#, "");
-    let worker = Worker::new(&[Await, report, Await, END, Finish], Grants::ALL);
+    let worker = Worker::new(&[Await, report, AwaitStop(1), END, Finish], Grants::ALL);
     let mut attempt = worker.task(7);
 
     worker.node.has_requests(1).await;

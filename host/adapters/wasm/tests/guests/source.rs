@@ -16,7 +16,22 @@ const IMPORTS: &str = r#"(module
     (func $await (param $takes_jobs i32) (local $pollable i32)
       (call $block (local.tee $pollable (call $subscribe (local.get $takes_jobs))))
       (call $drop (local.get $pollable))
-      (call $receive (local.get $takes_jobs) (i32.const 512)))"#;
+      (call $receive (local.get $takes_jobs) (i32.const 512)))
+    (func $has_received (param $text i32) (param $length i32) (result i32)
+      (local $at i32) (local $last i32) (local $equal i32)
+      (if (i32.eqz (i32.load8_u (i32.const 512))) (then (return (i32.const 0))))
+      (local.set $at (i32.load (i32.const 516)))
+      (local.set $last
+        (i32.sub (i32.add (local.get $at) (i32.load (i32.const 520))) (local.get $length)))
+      (loop $compare
+        (if (i32.eq (local.get $equal) (local.get $length)) (then (return (i32.const 1))))
+        (if (i32.eq (i32.load8_u (i32.add (local.get $at) (local.get $equal)))
+                    (i32.load8_u (i32.add (local.get $text) (local.get $equal))))
+          (then (local.set $equal (i32.add (local.get $equal) (i32.const 1))))
+          (else (local.set $equal (i32.const 0))
+                (local.set $at (i32.add (local.get $at) (i32.const 1)))))
+        (br_if $compare (i32.le_s (local.get $at) (local.get $last))))
+      (i32.const 0))"#;
 
 const WORLD: &str = "package test:guest; world interpreter {
     import quorate:worker/core@0.1.0;
@@ -35,9 +50,16 @@ const TEXTS_END: usize = 4096;
 /// A part of a guest's `handle`. The first job of an instance has the number 1.
 #[derive(Clone, Copy)]
 pub(crate) enum Act<'a> {
-    /// Blocks until the core has news or further work waits, and discards the news.
+    /// Takes the work that waits, and discards the news. Only the first act can rely on what that is,
+    /// because the core also sends pings and warnings.
     Await,
-    /// Like `Await`, but takes no further work.
+    /// Takes further work, and discards news, until the job with this number starts.
+    AwaitStart(u32),
+    /// Likewise, until that job must stop.
+    AwaitStop(u32),
+    /// Likewise, for ever.
+    AwaitAll,
+    /// Discards news for ever, and takes no further work.
     Block,
     /// Writes an error about the work with this id.
     Log(&'a str, &'a str),
@@ -95,7 +117,10 @@ pub(crate) fn interpreter(script: &[Act<'_>]) -> Vec<u8> {
     for act in script {
         handle += &match *act {
             Act::Await => "(call $await (i32.const 1))".to_owned(),
-            Act::Block => "(call $await (i32.const 0))".to_owned(),
+            Act::AwaitStart(job) => await_news(&mut texts, "start", job),
+            Act::AwaitStop(job) => await_news(&mut texts, "stop", job),
+            Act::AwaitAll => "(loop (call $await (i32.const 1)) (br 0))".to_owned(),
+            Act::Block => "(loop (call $await (i32.const 0)) (br 0))".to_owned(),
             Act::Log(work, text) => {
                 let line = [texts.pass(work), texts.pass(text)].concat();
                 format!("(call $log (i32.const 3) (i32.const 1) {line})")
@@ -125,6 +150,11 @@ pub(crate) fn interpreter(script: &[Act<'_>]) -> Vec<u8> {
     let wasi = std::fs::read_to_string(wit().with_file_name("plugins/runtime/http.wit")).unwrap();
     let own = ["common", "host", "agent", "worker"].map(|folder| package(&wit().join(folder)));
     wrap(&module, &[&[wasi][..], &own, &[WORLD.to_owned()]].concat(), "test:guest/interpreter")
+}
+
+fn await_news(texts: &mut Texts, kind: &str, job: u32) -> String {
+    let news = texts.pass(&format!(r#""type":"{kind}","job":{job}"#));
+    format!("(loop (call $await (i32.const 1)) (br_if 0 (i32.eqz (call $has_received {news}))))")
 }
 
 fn flood(address: usize, messages: &str) -> String {
