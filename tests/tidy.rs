@@ -260,10 +260,12 @@ const AGENT_MODULES: &[&str] = &[
     "arguments",
     "rate",
     "redact",
+    "traces",
     "console",
     "output",
     "layers",
     "gateway",
+    "tcp",
     "wasi",
     "worker_core",
     "attempt",
@@ -276,6 +278,7 @@ const AGENT_MODULES: &[&str] = &[
     "action_calls",
     "lock_calls",
     "workflow_calls",
+    "tcp_calls",
     "source_worker",
     "metric_calls",
     "file_calls",
@@ -581,7 +584,7 @@ fn error_text_is_matched_in_one_module() {
         let calls = texts.iter().flat_map(|text| searches.map(|search| format!("{text}{search}")));
         let mut arguments = calls.filter_map(|call| Some(line.split_once(&call)?.1));
         // A character, and the messages of the HTTP library and wasmtime, are not our errors' wording.
-        let foreign = ["'", "\"invalid HTTP", "\"fuel allocated"];
+        let foreign = ["'", "\"invalid HTTP", "\"fuel allocated", "\"component model async"];
         arguments.any(|it| !foreign.iter().any(|ok| it.starts_with(ok)))
     };
 

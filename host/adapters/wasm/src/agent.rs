@@ -11,11 +11,11 @@
 //! 1. The types that a node sees: `work`, `message`, `actions`, `workflow`, `env`, `grants`,
 //!    `settings`.
 //! 2. The types that a guest sees: `resources`, `bindings`, `arguments`.
-//! 3. The parts of a store: `rate`, `redact`, `console`, `output`, `layers`, `gateway`, `wasi`,
-//!    `worker_core`, `attempt`, `process`, and `state`, which holds them.
+//! 3. The parts of a store: `rate`, `redact`, `traces`, `console`, `output`, `layers`, `gateway`,
+//!    `tcp`, `wasi`, `worker_core`, `attempt`, `process`, and `state`, which holds them.
 //! 4. The host interfaces: `host_calls`, `http_calls`, `blobs`, `cluster_calls`, `action_calls`,
-//!    `lock_calls`, `workflow_calls`, `source_worker`, `metric_calls`, `file_calls`, `wasi_calls`,
-//!    `standard_calls`.
+//!    `lock_calls`, `workflow_calls`, `tcp_calls`, `source_worker`, `metric_calls`, `file_calls`,
+//!    `wasi_calls`, `standard_calls`.
 //! 5. Linking, admission and execution: `program`, `shape`, `host`, `instance`, `interpret`.
 
 mod action_calls;
@@ -50,6 +50,9 @@ mod shape;
 mod source_worker;
 mod standard_calls;
 mod state;
+mod traces;
+mod tcp;
+mod tcp_calls;
 mod wasi;
 mod wasi_calls;
 mod work;

@@ -12,7 +12,7 @@ type NoSocketsError struct {
 }
 
 func (*NoSocketsError) Error() string {
-	return "hosted agents have no sockets; net/http works without them " +
+	return "agents written in Go have no sockets; net/http works without them " +
 		"if the agent's world imports quorate:host/http"
 }
 

@@ -1,5 +1,7 @@
 //! The services that a node provides to an agent: real I/O and time in production, fakes in tests.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quorate_types::agent::AgentDetail;
 use quorate_types::gossip::{GossipEntry, GossipPage, GossipWrite, GossipWritten};
@@ -7,7 +9,9 @@ use quorate_types::http_egress::{EgressError, EgressErrorKind, EgressRequest, Eg
 use quorate_types::kv::{Expect, Revision};
 use quorate_types::problem::Problem;
 use quorate_types::service::ReplyFuture;
+use quorate_types::span::Tracer;
 use quorate_types::swarm::{SwarmLeader, SwarmMember, SwarmReply};
+use quorate_types::tcp_egress::TcpEgress;
 use quorate_types::worker_stream::{WorkAnswer, WorkRequest};
 use quorate_types::{AgentId, Digest, Incarnation, RequestError, TaskId};
 
@@ -175,6 +179,11 @@ pub trait AgentEnv: Send + Sync + 'static {
         Box::pin(std::future::ready(Err(EgressErrorKind::Invalid.because(reason))))
     }
 
+    /// Returns the hosts that the agent may connect to. Without them, every connection is denied.
+    fn tcp(&self) -> Option<Arc<dyn TcpEgress>> {
+        None
+    }
+
     /// Sends a request to this node's HTTP API, as a worker of the agent's namespace.
     fn send_api(
         &self,
@@ -188,6 +197,11 @@ pub trait AgentEnv: Send + Sync + 'static {
     fn serve(&self, _request: WorkRequest) -> ReplyFuture<Result<WorkAnswer, Box<Problem>>> {
         let refusal = unsupported("the API");
         Box::pin(async { refusal.await.map_err(|error| Box::new(error.into())) })
+    }
+
+    /// Returns the node's exporter of spans, if it has one.
+    fn tracer(&self) -> Option<Arc<dyn Tracer>> {
+        None
     }
 
     /// Whether the agent or its node is stopping, or the node is drained.

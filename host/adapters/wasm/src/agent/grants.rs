@@ -14,6 +14,8 @@ const SESSION: &str = "quorate:session/session@0.1.0";
 const METRICS: &str = "quorate:metrics/metrics@0.1.0";
 /// Needs no grant, because the node checks each request of the core.
 pub(super) const CORE: &str = "quorate:worker/core@0.1.0";
+/// Needs no grant, because the rules of `--tcp` are the permission.
+const TCP: &str = "quorate:worker/tcp@0.1.0";
 
 /// A permission. All but `Files` and `Api` allow an interface of Quorate's own packages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -207,7 +209,7 @@ impl Grants {
     }
 
     pub(crate) fn check(self, import: &str) -> Result<(), AdmitError> {
-        if [TYPES, METRICS, CORE].iter().any(|free| same_contract(import, free)) {
+        if [TYPES, METRICS, CORE, TCP].iter().any(|free| same_contract(import, free)) {
             return Ok(());
         }
         let found = Grant::of_import(import);

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use futures::FutureExt as _;
 use parking_lot::Mutex;
 use quorate_types::deployment::{DeploymentSpec, SourceVersion};
 use quorate_types::{CapabilitySet, Digest};
@@ -25,6 +24,7 @@ use crate::compile::{CompileCounts, Compiler};
 use crate::contract::same_contract;
 use crate::engine::{self, CompileMode};
 use crate::error::{AdmitError, HostError};
+use crate::evaluator::Evaluator;
 use crate::files::{AgentFiles, FileError, InstanceFiles, PACKAGES_PATH, SOURCE_PATH};
 use crate::inspect::ComponentInfo;
 use crate::limits::{
@@ -32,6 +32,7 @@ use crate::limits::{
     ShapeLimits, Slice,
 };
 use crate::memory::budget::MemoryBudget;
+use crate::polling::run_without_blocking;
 use crate::source::{Description, Source};
 use crate::ticker::{TickGuard, Ticker};
 use crate::trap::reason;
@@ -68,6 +69,7 @@ pub struct AgentComponent {
     digest: Digest,
     descriptor: AgentDescriptor,
     pub(super) source: Option<WorkerSource>,
+    pub(super) evaluator: Option<Evaluator>,
 }
 
 /// An agent's self-description.
@@ -167,6 +169,7 @@ impl AgentHost {
             digest,
             descriptor: descriptor(described.unwrap_or_else(named))?,
             source: None,
+            evaluator: Evaluator::declared_by(bytes),
         }))
     }
 
@@ -227,6 +230,7 @@ impl AgentHost {
             digest: worker.digest,
             descriptor,
             source: Some(source),
+            evaluator: None,
         }))
     }
 
@@ -423,7 +427,7 @@ impl AgentRuntime {
     }
 
     /// Creates an instance, and calls `describe` unless it is a program. `NoEnv` never blocks, so
-    /// the fiber either finishes within one poll or is interrupted.
+    /// the fiber either finishes or is interrupted.
     fn trial(
         &self,
         linked: &Linked,
@@ -437,7 +441,7 @@ impl AgentRuntime {
             self.limits.memory_bytes_default.saturating_add(initial_memory_bytes);
 
         let mut step = "instantiate";
-        let described = poll_once(async {
+        let described = run_without_blocking(async {
             match self.limits.slice {
                 Slice::Time(_) => store.set_epoch_deadline(TRIAL_SLICES),
                 Slice::Fuel(units) => store.set_fuel(units.saturating_mul(TRIAL_SLICES))?,
@@ -451,17 +455,6 @@ impl AgentRuntime {
         described
             .map_err(|error| AdmitError::TrialFailed { step, reason: store.data().explain(&error) })
     }
-}
-
-/// Polls a guest call once. A WASI timer panics outside a tokio runtime, so the call gets one that
-/// never runs.
-fn poll_once<T>(call: impl Future<Output = wasmtime::Result<T>>) -> wasmtime::Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-    let entered = runtime.enter();
-    let ended = tokio::task::coop::unconstrained(call).now_or_never();
-    drop(entered);
-    runtime.shutdown_background();
-    ended.unwrap_or_else(|| wasmtime::bail!("the call blocked on a host function"))
 }
 
 fn descriptor(reported: working::Descriptor) -> Result<AgentDescriptor, AdmitError> {

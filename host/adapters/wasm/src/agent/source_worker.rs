@@ -12,6 +12,7 @@ use super::env::Level;
 use super::grants::CORE;
 use super::process::Process;
 use super::state::{AgentState, Link};
+use super::tcp_calls;
 use super::worker_core::{Clock, Hosted};
 use crate::limits::CAPABILITIES_MAX;
 
@@ -72,7 +73,10 @@ impl Pollable for Subscription {
     }
 }
 
+/// Defines the package `quorate:worker`.
 pub(super) fn link(linker: &mut Linker<AgentState>) -> wasmtime::Result<()> {
+    tcp_calls::link(linker)?;
+
     let mut core = linker.instance(CORE)?;
 
     core.func_wrap("configure", |mut store: Store<'_>, (settings, isolated): (String, _)| {
@@ -91,7 +95,7 @@ pub(super) fn link(linker: &mut Linker<AgentState>) -> wasmtime::Result<()> {
         let state = store.data_mut();
         let process = Arc::clone(state.process()?);
         if takes_jobs {
-            if state.is_worn_out() {
+            if !process.is_retired() && state.is_worn_out() {
                 process.retire();
             }
             process.take_waiting();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_types::progress::Listener;
 use quorate_types::rng::Rng;
 use quorate_types::routing::Metrics;
+use quorate_types::span;
 use quorate_types::{Digest, Payload, TaskId, TraceId};
 use tokio::time::Instant;
 use wasmtime::component::{ResourceTable, ResourceTableError};
@@ -20,6 +21,8 @@ use super::grants::{Grant, Grants};
 use super::process::Process;
 use super::rate::RateLimiter;
 use super::redact::Redactor;
+use super::tcp::Network;
+use super::traces::{SOLE_JOB, Traces};
 use super::wasi::{Outgoing, Wasi, context_builder};
 use super::work::{AgentFault, Work, WorkKind};
 use super::worker_core::Node;
@@ -59,6 +62,7 @@ pub(crate) struct AgentState {
     pub(super) grants: Grants,
     pub(super) console: SharedConsole,
     pub(super) redactor: Arc<Redactor>,
+    pub(super) traces: Arc<Traces>,
     /// Present if the guest imports `quorate:worker/core`.
     pub(super) link: Option<Link>,
     /// The most attempts that the instance has run at once since it was idle, which scale its limits.
@@ -69,10 +73,11 @@ pub(crate) struct AgentState {
     checked_at: Instant,
     /// Present for a worker from source.
     pub(super) gateway: Option<Arc<Gateway>>,
+    pub(super) network: Arc<Network>,
     wasi: Option<Box<Wasi>>,
     /// Dropped after `wasi`, which has the files open.
     pub(super) files: Option<InstanceFiles>,
-    /// Holds HTTP bodies and the input and output of a program.
+    /// Holds HTTP bodies, the buffers of connections, and the input and output of a program.
     pub(super) buffers: Buffers,
     /// Present while the instance handles a task, unless it is a worker from source.
     pub(super) attempt: Option<Arc<Attempt>>,
@@ -113,14 +118,18 @@ impl AgentState {
         let has_log = grants.has(Grant::Log);
         let console = Console::new(Arc::clone(&env), &limits, log, has_log, Arc::clone(&redactor));
 
+        let buffers = Buffers::new(limits.held_bytes_max, memory);
+        let network = Arc::new(Network::new(&env, &console, &buffers));
+
         Self {
             console,
+            traces: Traces::new(&env, &redactor),
             redactor,
             link: None,
             scale: 1,
             busy_slices: 0,
             checked_at: Instant::now(),
-            buffers: Buffers::new(limits.held_bytes_max, memory),
+            buffers,
             env,
             limits,
             table,
@@ -130,6 +139,7 @@ impl AgentState {
             rng: Rng::new(seed),
             grants,
             gateway: None,
+            network,
             wasi: None,
             files: None,
             attempt: None,
@@ -153,6 +163,7 @@ impl AgentState {
             grants: self.grants,
             redactor: Arc::clone(&self.redactor),
             buffers: self.buffers.clone(),
+            traces: Arc::clone(&self.traces),
             task,
         }
     }
@@ -195,6 +206,7 @@ impl AgentState {
     fn set_scale(&mut self, attempts: usize) {
         self.scale = attempts;
         self.limiter.scale = attempts;
+        self.network.scale_to(attempts);
         self.buffers.set_limit(self.limits.held_bytes_max.saturating_mul(attempts as u64));
         if let Some(files) = &mut self.files {
             files.scale_to(attempts);
@@ -246,6 +258,7 @@ impl AgentState {
 
     pub(crate) fn start_work(&mut self, agent: &str, work: &Work, listener: Option<Listener>) {
         self.console.lock().start_work(agent, work);
+        self.traces.begin_job(SOLE_JOB, work.trace, span::current());
 
         self.is_call = work.kind == WorkKind::Call;
         self.is_http = work.http.is_some();
@@ -315,14 +328,14 @@ impl AgentState {
     /// Returns the WASI state, which is created at the first use.
     pub(super) fn wasi(&mut self) -> &mut Wasi {
         let wasi = self.wasi.take().unwrap_or_else(|| {
-            self.new_wasi(context_builder(&self.env, self.grants, &self.console))
+            self.new_wasi(context_builder(&self.env, self.grants, &self.console, &self.network))
         });
         self.wasi.insert(wasi)
     }
 
     fn new_wasi(&self, context: WasiCtxBuilder) -> Box<Wasi> {
         let Self { env, grants, console, buffers, limits, gateway, .. } = self;
-        let outgoing = Outgoing::new(env, *grants, console, buffers, gateway.clone());
+        let outgoing = Outgoing::new(env, *grants, console, buffers, gateway.clone(), &self.traces);
         Box::new(Wasi::new(context, outgoing, limits.wasi_handles_max))
     }
 
@@ -332,7 +345,7 @@ impl AgentState {
         name: &str,
         args: &[String],
     ) -> Result<WasiCtxBuilder, AgentFault> {
-        let mut context = context_builder(&self.env, self.grants, &self.console);
+        let mut context = context_builder(&self.env, self.grants, &self.console, &self.network);
         context.arg(name).args(args);
         if let Some(files) = &self.files {
             let failed = |error| AgentFault::Start(format!("cannot open its directories: {error}"));
@@ -355,13 +368,14 @@ impl AgentState {
         }
     }
 
-    /// Whether an idle instance holds so many resources or files that its next work might run out.
-    /// Garbage-collected languages release an unread response late or never.
+    /// Whether an idle instance holds so many resources, files or connections that its next work might
+    /// run out. Garbage-collected languages release an unread response late or never.
     pub(super) fn is_leaking(&mut self) -> bool {
         self.wasi
             .as_mut()
             .is_some_and(|wasi| wasi.holds_many_handles() || !self.buffers.is_half_free())
             || self.files.as_mut().is_some_and(|files| !files.settle())
+            || self.network.is_leaking()
     }
 }
 

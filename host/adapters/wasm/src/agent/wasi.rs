@@ -1,16 +1,20 @@
-//! The WASI state of an instance: its variables, streams, clocks, random numbers and HTTP client.
-//! An instance has no sockets, and only the directories of `crate::files`.
+//! The WASI state of an instance: its variables, streams, clocks, random numbers, HTTP client and
+//! sockets. An instance has only the directories of `crate::files`.
 
 mod deadlock;
 mod outgoing;
 pub(super) mod stdio;
 mod subscriptions;
 
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use wasmtime::component::ResourceTable;
 use wasmtime_wasi::p1::WasiP1Ctx;
+use wasmtime_wasi::sockets::SocketAddrUse;
 use wasmtime_wasi::{
     HostMonotonicClock, HostWallClock, WasiCtxBuilder, WasiCtxView, WasiView as _,
 };
@@ -20,6 +24,7 @@ use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView};
 use super::console::{SharedConsole, Stream};
 use super::env::AgentEnv;
 use super::grants::{Grant, Grants};
+use super::tcp::{Network, SocketPermit};
 use crate::limits::{RANDOM_BYTES_MAX, STOPPED_CLOCK_NS, SUBSCRIPTIONS_MAX};
 use deadlock::DeadlockDetector;
 pub(super) use outgoing::Outgoing;
@@ -29,6 +34,8 @@ use subscriptions::Subscriptions;
 /// Size of one set of HTTP headers. Common servers accept no more.
 const HEADER_BYTES_MAX: usize = 64 << 10;
 
+const NO_LISTENING: &str = "agents cannot listen or choose a local address; they can only connect";
+
 /// The WASI state of an instance, which is created at its first WASI call.
 pub(super) struct Wasi {
     /// Dropped before the resources, so that an unfinished request sees why its body has ended.
@@ -37,6 +44,8 @@ pub(super) struct Wasi {
     context: WasiP1Ctx,
     http: WasiHttpCtx,
     subscriptions: Subscriptions,
+    /// The permit of each TCP socket, by its index in the table.
+    pub(super) sockets: BTreeMap<u32, SocketPermit>,
 }
 
 impl Wasi {
@@ -47,7 +56,8 @@ impl Wasi {
         let mut http = WasiHttpCtx::new();
         http.set_field_size_limit(HEADER_BYTES_MAX);
 
-        Self { context, http, subscriptions: Subscriptions::default(), outgoing }
+        let subscriptions = Subscriptions::default();
+        Self { context, http, subscriptions, outgoing, sockets: BTreeMap::new() }
     }
 
     pub(super) fn preview_1(&mut self) -> &mut WasiP1Ctx {
@@ -102,19 +112,23 @@ impl Wasi {
     }
 }
 
-/// Returns what every guest gets: its variables, the console, and what its grants allow.
+/// Returns what every guest gets: its variables, the console, and what its grants and rules allow.
 pub(super) fn context_builder(
     env: &Arc<dyn AgentEnv>,
     grants: Grants,
     console: &SharedConsole,
+    network: &Arc<Network>,
 ) -> WasiCtxBuilder {
+    let network = Arc::clone(network);
+
     let mut builder = WasiCtxBuilder::new();
     builder
         .envs(&env.variables())
         .stdout(Sink::Console(Arc::clone(console), Stream::Stdout))
         .stderr(Sink::Console(Arc::clone(console), Stream::Stderr))
         .max_random_size(RANDOM_BYTES_MAX)
-        .allow_tcp(false)
+        .allow_tcp(true)
+        .socket_addr_check(move |address, usage| Box::pin(ready(admits(&network, address, usage))))
         .allow_udp(false)
         .allow_ip_name_lookup(false);
 
@@ -130,6 +144,19 @@ pub(super) fn context_builder(
     }
 
     builder
+}
+
+fn admits(network: &Network, address: SocketAddr, usage: SocketAddrUse) -> bool {
+    match usage {
+        SocketAddrUse::TcpConnect => network.admits(address),
+        // Connecting binds a socket in this way.
+        SocketAddrUse::TcpBind if address.ip().is_unspecified() && address.port() == 0 => true,
+        SocketAddrUse::TcpBind | SocketAddrUse::TcpListen | SocketAddrUse::TcpAccept => {
+            network.report(NO_LISTENING);
+            false
+        }
+        SocketAddrUse::UdpBind | SocketAddrUse::UdpSend | SocketAddrUse::UdpReceive => false,
+    }
 }
 
 struct NodeClock(Arc<dyn AgentEnv>);

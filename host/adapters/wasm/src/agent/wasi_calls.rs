@@ -4,6 +4,8 @@
 //! grant decides what a call does.
 
 mod name_lookup;
+mod sockets;
+mod unread_network;
 mod waits;
 
 use wasmtime::component::{Lift, Linker, LinkerInstance, Resource, ResourceType};
@@ -54,6 +56,7 @@ pub(super) fn link(linker: &mut Linker<AgentState>, grants: Grants) -> wasmtime:
     linker.allow_shadowing(true);
     file_calls::link(&mut linker.instance(&format!("wasi:filesystem/types@{VERSION}"))?)?;
     name_lookup::link(&mut linker.instance(&format!("wasi:sockets/ip-name-lookup@{VERSION}"))?)?;
+    sockets::link(linker)?;
     share_subscriptions(linker)?;
     waits::link(linker)?;
     bound_setters(&mut linker.instance(&format!("wasi:http/types@{VERSION}"))?)?;

@@ -9,6 +9,7 @@ use quorate_types::deployment::DeploymentSpec;
 use quorate_types::http_egress::{EgressError, EgressRequest, EgressResponse};
 use quorate_types::kv::{Expect, Revision};
 use quorate_types::service::ReplyFuture;
+use quorate_types::tcp_egress::TcpEgress;
 use quorate_types::text::{clipped, error_chain};
 use quorate_types::{Digest, Index, Payload, RequestError, TraceId};
 
@@ -143,7 +144,7 @@ pub(crate) struct InMemoryEnv {
     lines: Mutex<Vec<String>>,
     keys: Mutex<BTreeMap<String, (Bytes, Revision)>>,
     cluster: LoneCluster,
-    /// Replaces the clock and the log, and adds variables and HTTP.
+    /// Replaces the clock and the log, and adds variables and the network.
     machine: Option<Box<dyn Machine>>,
 }
 
@@ -170,6 +171,10 @@ impl AgentEnv for InMemoryEnv {
             Some(machine) => machine.send_http(request),
             None => crate::agent::NoEnv.send_http(request),
         }
+    }
+
+    fn tcp(&self) -> Option<Arc<dyn TcpEgress>> {
+        self.machine.as_ref()?.tcp()
     }
 
     fn cluster(&self) -> Option<&dyn ClusterEnv> {

@@ -12,6 +12,7 @@ use quorate_types::http_egress::{EgressError, EgressRequest, EgressResponse};
 use quorate_types::progress::{AgentUpdate, Listener};
 use quorate_types::routing::Metrics;
 use quorate_types::service::ReplyFuture;
+use quorate_types::tcp_egress::TcpEgress;
 use quorate_types::text::error_chain;
 use quorate_types::{Digest, Payload};
 
@@ -36,6 +37,8 @@ pub trait Machine: Send + Sync {
     /// Sends an outbound HTTP request.
     fn send_http(&self, request: EgressRequest)
     -> ReplyFuture<Result<EgressResponse, EgressError>>;
+    /// Returns the hosts that the agent may connect to.
+    fn tcp(&self) -> Option<Arc<dyn TcpEgress>>;
 }
 
 type WriteReply = Arc<dyn Fn(&[u8]) + Send + Sync>;

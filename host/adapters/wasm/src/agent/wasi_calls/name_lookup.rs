@@ -1,55 +1,90 @@
-//! Denies name lookups with an error that a guest can catch.
-//!
-//! A Python program that imports `requests` gets a handle to the network at build time, and keeps it
-//! in its snapshot. Wasmtime would trap on that stale handle before any host function runs.
+//! `wasi:sockets/ip-name-lookup`, which resolves only the names that a rule of `--tcp` has.
 
-#![expect(unsafe_code, reason = "wasmtime has no safe way to leave an argument unread")]
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::vec;
 
-use wasmtime::component::__internal::{CanonicalAbiInfo, InstanceType, InterfaceType, LiftContext};
-use wasmtime::component::{ComponentType, Lift, LinkerInstance, Resource, WasmStr};
-use wasmtime_wasi::p2::bindings::sockets::ip_name_lookup::ResolveAddressStream;
-use wasmtime_wasi::p2::bindings::sockets::network::{ErrorCode, Network};
+use futures::FutureExt as _;
+use quorate_types::service::ReplyFuture;
+use quorate_types::tcp_egress::TcpError;
+use wasmtime::StoreContextMut;
+use wasmtime::component::{LinkerInstance, Resource, ResourceType};
+use wasmtime_wasi::p2::bindings::sockets::network::{ErrorCode, IpAddress};
+use wasmtime_wasi::p2::{Pollable, subscribe};
 
+use super::sockets::error_code;
+use super::unread_network::UnreadNetwork;
 use crate::agent::state::AgentState;
 
-const NO_SOCKETS: &str = "agents have no sockets; send HTTP through `wasi:http`, as the projects of \
-                          `quorate plugin new` do";
+type Store<'a> = StoreContextMut<'a, AgentState>;
 
-/// A `borrow<network>` that is never looked up.
-struct UnreadNetwork;
+/// Replaces the library's `resolve-address-stream`, which can ask only the system's resolver.
+enum Lookup {
+    Running(ReplyFuture<Result<Vec<IpAddr>, TcpError>>),
+    Found(vec::IntoIter<IpAddr>),
+    Failed(ErrorCode),
+}
 
-// SAFETY: the layout and the type check are those of the handle that this type stands for.
-unsafe impl ComponentType for UnreadNetwork {
-    type Lower = <Resource<Network> as ComponentType>::Lower;
-    const ABI: CanonicalAbiInfo = Resource::<Network>::ABI;
+impl Lookup {
+    fn next(&mut self) -> Result<Option<IpAddress>, ErrorCode> {
+        self.ready().now_or_never();
 
-    fn typecheck(ty: &InterfaceType, types: &InstanceType<'_>) -> wasmtime::Result<()> {
-        Resource::<Network>::typecheck(ty, types)
+        match self {
+            Self::Running(_) => Err(ErrorCode::WouldBlock),
+            Self::Found(addresses) => Ok(addresses.next().map(IpAddress::from)),
+            Self::Failed(code) => Err(*code),
+        }
     }
 }
 
-// SAFETY: neither method reads anything.
-unsafe impl Lift for UnreadNetwork {
-    fn linear_lift_from_flat(
-        _: &mut LiftContext<'_>,
-        _: InterfaceType,
-        _: &Self::Lower,
-    ) -> wasmtime::Result<Self> {
-        Ok(Self)
-    }
-
-    fn linear_lift_from_memory(
-        _: &mut LiftContext<'_>,
-        _: InterfaceType,
-        _: &[u8],
-    ) -> wasmtime::Result<Self> {
-        Ok(Self)
+#[wasmtime_wasi::async_trait]
+impl Pollable for Lookup {
+    async fn ready(&mut self) {
+        if let Self::Running(lookup) = self {
+            *self = match lookup.await {
+                Ok(addresses) => Self::Found(addresses.into_iter()),
+                Err(error) => Self::Failed(error_code(&error)),
+            };
+        }
     }
 }
 
-pub(super) fn link(lookup: &mut LinkerInstance<'_, AgentState>) -> wasmtime::Result<()> {
-    lookup.func_wrap("resolve-addresses", |store, (_network, _name): (UnreadNetwork, WasmStr)| {
-        store.data().console.lock().report(NO_SOCKETS);
-        Ok((Err::<Resource<ResolveAddressStream>, _>(ErrorCode::AccessDenied),))
-    })
+pub(super) fn link(names: &mut LinkerInstance<'_, AgentState>) -> wasmtime::Result<()> {
+    names.resource(
+        "resolve-address-stream",
+        ResourceType::host::<Lookup>(),
+        |mut store, index| {
+            store.data_mut().wasi().view().table.delete(Resource::<Lookup>::new_own(index))?;
+            Ok(())
+        },
+    )?;
+    names.func_wrap("resolve-addresses", resolve_addresses)?;
+
+    names.func_wrap(
+        "[method]resolve-address-stream.resolve-next-address",
+        |mut store: Store<'_>, (lookup,): (Resource<Lookup>,)| {
+            Ok((store.data_mut().wasi().view().table.get_mut(&lookup)?.next(),))
+        },
+    )?;
+    names.func_wrap(
+        "[method]resolve-address-stream.subscribe",
+        |mut store: Store<'_>, (lookup,): (Resource<Lookup>,)| {
+            Ok((subscribe(store.data_mut().wasi().view().table, lookup)?,))
+        },
+    )
+}
+
+fn resolve_addresses(
+    mut store: Store<'_>,
+    (_network, name): (UnreadNetwork, String),
+) -> wasmtime::Result<(Result<Resource<Lookup>, ErrorCode>,)> {
+    let state = store.data_mut();
+    let mut lookup = Lookup::Running(Box::pin(Arc::clone(&state.network).resolve(name)));
+
+    // This starts the query, and leaves no overlong name in the table.
+    lookup.ready().now_or_never();
+    if let Lookup::Failed(code) = lookup {
+        return Ok((Err(code),));
+    }
+    Ok((Ok(state.wasi().view().table.push(lookup)?),))
 }
