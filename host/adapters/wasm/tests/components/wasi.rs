@@ -162,7 +162,13 @@ async fn standard_output_is_the_result_of_a_command_and_otherwise_logged() {
         let found = (answer, guest.node.lines.lock().clone());
         match probe {
             Module | Command => assert_eq!(found, ("out a\n".into(), vec![err.clone()])),
-            Handler | Agent | Probe::Policy | Probe::Balancer | Probe::Standard => {
+            Handler
+            | Agent
+            | Probe::Policy
+            | Probe::Balancer
+            | Probe::Standard
+            | Probe::Sockets
+            | Probe::Traced => {
                 assert_eq!(found, (String::new(), vec![out.clone(), err.clone()]))
             }
         }

@@ -27,8 +27,9 @@ fn wit() -> PathBuf {
 }
 
 fn package(folder: &Path) -> String {
-    let file = std::fs::read_dir(folder).unwrap().next().unwrap().unwrap();
-    std::fs::read_to_string(file.path()).unwrap()
+    // The first file by name is enough: `worker` also has `tcp.wit`, which no guest here imports.
+    let files = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path());
+    std::fs::read_to_string(files.min().unwrap()).unwrap()
 }
 
 /// Returns the directory of an older or hypothetical future version of the WIT packages.

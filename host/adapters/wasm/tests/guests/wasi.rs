@@ -13,6 +13,8 @@ pub(crate) enum Probe {
     Policy,
     Balancer,
     Standard,
+    Sockets,
+    Traced,
 }
 
 impl Probe {
@@ -27,6 +29,8 @@ impl Probe {
             Self::Agent => P2.join("agent.wasm"),
             Self::Policy => P2.join("policy.wasm"),
             Self::Standard => P2.join("standard.wasm"),
+            Self::Traced => P2.join("traced.wasm"),
+            Self::Sockets => P2.join("sockets.wasm"),
             Self::Balancer => P2.join("balancer.wasm"),
         }
     }
