@@ -35,6 +35,13 @@ const GROWTH_BYTES: u64 = 16 << 20;
 /// With bounds checks, a guard region of one page lets the compiler merge nearby checks.
 const GUARD_BYTES: u64 = 64 << 10;
 
+/// The proposals that only agents get. They need a garbage-collected heap, and a collection costs no
+/// fuel, so nothing would bound the time of a policy's decision.
+const AGENT_FEATURES: WasmFeatures = WasmFeatures::EXCEPTIONS
+    .union(WasmFeatures::FUNCTION_REFERENCES)
+    .union(WasmFeatures::GC)
+    .union(WasmFeatures::GC_TYPES);
+
 /// Epoch period of policy engines. Fuel is the primary limit; ticks only drive the timeout.
 pub(crate) const POLICY_TICK: Duration = Duration::from_millis(10);
 
@@ -45,7 +52,7 @@ pub(crate) struct Metering {
     pub(crate) fuel: bool,
     /// Check the epoch in loops.
     pub(crate) epoch: bool,
-    /// Support exceptions, and capture backtraces on traps.
+    /// Support exceptions and WasmGC, which both walk the stack, and capture backtraces on traps.
     pub(crate) unwind: bool,
     /// Check the bounds of memory accesses, instead of relying on reserved address space.
     pub(crate) bounds: bool,
@@ -152,13 +159,11 @@ fn base(metering: Metering) -> Config {
         .concurrency_support(false)
         // Compile on one core, leaving the others to consensus.
         .parallel_compilation(false)
-        .wasm_features(WasmFeatures::EXCEPTIONS | WasmFeatures::GC_TYPES, metering.unwind)
+        .wasm_features(AGENT_FEATURES, metering.unwind)
         .wasm_features(
             WasmFeatures::RELAXED_SIMD
                 | WasmFeatures::THREADS
                 | WasmFeatures::SHARED_EVERYTHING_THREADS
-                | WasmFeatures::GC
-                | WasmFeatures::FUNCTION_REFERENCES
                 | WasmFeatures::LEGACY_EXCEPTIONS
                 | WasmFeatures::STACK_SWITCHING
                 | WasmFeatures::MEMORY64
@@ -180,6 +185,8 @@ fn pool(shape: &ShapeLimits) -> PoolingAllocationConfig {
         .max_memories_per_module(shape.memories_max)
         .max_tables_per_module(shape.tables_max)
         .total_core_instances(shape.instances_max.saturating_mul(shape.core_instances_max))
+        // A garbage-collected heap takes one of these slots too. Few instances need all of theirs,
+        // and one that finds none free is refused like any other in a full pool.
         .total_memories(shape.instances_max.saturating_mul(shape.memories_max))
         .total_tables(shape.instances_max.saturating_mul(shape.tables_max))
         .total_stacks(shape.instances_max)

@@ -91,11 +91,12 @@ pub enum AdmitError {
     },
     /// The component uses WASI 0.3, which wasmtime does not yet support for production.
     #[error(
-        "the component is built for `{found}`, and WASI 0.3 is not supported; build it for WASI 0.2 \
-         (`wasm32-wasip2`) or preview 1 (`wasm32-wasip1`, `GOOS=wasip1`)"
+        "the component uses {found}, and WASI 0.3 is not supported; build it for WASI 0.2 \
+         (`wasm32-wasip2`, with no `async`, `stream` or `future` in its WIT or bindings) or for \
+         preview 1 (`wasm32-wasip1`, `GOOS=wasip1`)"
     )]
     WasiTooNew {
-        /// One of its interfaces.
+        /// The part of WASI 0.3 that it uses.
         found: String,
     },
     /// The component imports an interface that was not granted.
@@ -145,8 +146,8 @@ pub enum AdmitError {
     },
     /// The compiler rejected the component.
     #[error(
-        "the component does not compile: {reason}; threads, garbage collection and 64-bit memories \
-         are off, and only agents may use exceptions, in their standard form (`try_table`)"
+        "the component does not compile: {reason}; threads and 64-bit memories are off, and only \
+         agents may use WasmGC, typed function references and standard exceptions (`try_table`)"
     )]
     DoesNotCompile {
         /// The compiler's error.
@@ -264,6 +265,16 @@ impl From<FileError> for AdmitError {
 }
 
 impl AdmitError {
+    /// Converts the compiler's error. Only validation finds every use of WASI 0.3's async ABI, and
+    /// its errors have no type.
+    pub(crate) fn of_compiler(reason: String) -> Self {
+        if reason.contains("component model async") {
+            let found = "async functions, streams or futures".to_owned();
+            return Self::WasiTooNew { found };
+        }
+        Self::DoesNotCompile { reason }
+    }
+
     pub(crate) fn exceeds_limits(&self) -> bool {
         use AdmitError::{CompileTooCostly, FunctionTooLarge, NeedsTooMuch, TooLarge};
         matches!(

@@ -152,7 +152,7 @@ impl ComponentInfo {
     pub(crate) fn check_wasi_version(&self) -> Result<(), AdmitError> {
         let is_next = |name: &&String| name.starts_with("wasi:") && name.contains("@0.3.");
         let found = self.exports.iter().chain(&self.imports).find(is_next);
-        found.map_or(Ok(()), |found| Err(AdmitError::WasiTooNew { found: found.clone() }))
+        found.map_or(Ok(()), |found| Err(AdmitError::WasiTooNew { found: format!("`{found}`") }))
     }
 
     /// Returns the index of the `known` export that the component has. `may` validates each import.

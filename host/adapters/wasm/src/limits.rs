@@ -259,7 +259,7 @@ pub enum Slice {
 pub struct AgentLimits {
     /// Size and instance pool limits.
     pub shape: ShapeLimits,
-    /// Linear memory of an instance whose deployment sets no limit.
+    /// Linear memories and garbage-collected heap of an instance whose deployment sets no limit.
     pub memory_bytes_default: usize,
     /// How long the agent runs before yielding.
     pub slice: Slice,

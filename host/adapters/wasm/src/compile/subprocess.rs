@@ -65,7 +65,7 @@ pub(crate) enum CompileError {
 impl From<CompileError> for AdmitError {
     fn from(error: CompileError) -> Self {
         match error {
-            CompileError::Rejected(reason) => Self::DoesNotCompile { reason },
+            CompileError::Rejected(reason) => Self::of_compiler(reason),
             CompileError::Aborted(how) => Self::CompileAborted { how },
             CompileError::Stalled(after) => Self::CompilerStalled { seconds: after.as_secs() },
         }

@@ -1,4 +1,8 @@
 //! Limits the linear memories, tables and core instances of an instance, with or without a pool.
+//!
+//! Wasmtime keeps the garbage-collected heap in a linear memory of its own, so the same limits cover
+//! it. The heap grows by doubling, and its copying collector keeps half of it empty. If growth is
+//! refused, the guest traps unless a collection frees enough.
 
 use wasmtime::ResourceLimiter;
 
