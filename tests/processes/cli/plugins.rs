@@ -8,6 +8,7 @@ mod js_agents;
 mod manual;
 mod npm_programs;
 mod ordinary_code;
+mod other_languages;
 mod policy_errors;
 mod programs;
 mod upstream;
@@ -484,7 +485,14 @@ async fn answers(folder: &Path) {
     let agent = |name: &str| {
         let plugin = folder.join(name).join(format!("{name}.wasm")).display().to_string();
         let http = if name == "fetch" { vec![address.to_string()] } else { Vec::new() };
-        LocalAgent { name: name.to_owned(), plugin, slots: 2, http, swarms: Vec::new() }
+        LocalAgent {
+            name: name.to_owned(),
+            plugin,
+            slots: 2,
+            http,
+            tcp: Vec::new(),
+            swarms: Vec::new(),
+        }
     };
     let agents = vec![["fetch", "extract", "answer"].map(agent).into()];
     let dir = folder.join("cluster");
