@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use super::arguments::check_size;
 use super::host_calls::HostResult;
 use super::state::AgentState;
+use super::traces::send_http;
 use crate::agent::bindings::quorate::common::types::Fault;
 use crate::agent::bindings::quorate::host::http;
 use crate::limits::EGRESS_MS_MAX;
@@ -43,7 +44,7 @@ impl AgentState {
         let mut request = EgressRequest::new(method, url.clone(), headers, body.into());
         request.response_timeout = Some(timeout);
 
-        let response = self.env.send_http(request).await?;
+        let response = send_http(&*self.env, self.traces.parent_of(None), request).await?;
         let body =
             timeout_at(deadline, collect(&url, response.body)).await.map_err(|_elapsed| {
                 Kind::ResponseTimeout.because(format!(

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_bridge::Bridge;
+use quorate_bridge::{Bridge, TryEvent};
 use quorate_types::Time;
 use quorate_types::rng::Rng;
 use quorate_types::worker_stream::WorkRequest;
@@ -157,6 +157,13 @@ impl Process {
         node: Node,
         seed: u64,
     ) -> Self {
+        let traces = Arc::clone(&node.traces);
+        let observer = move |job, event: TryEvent<'_>| match event {
+            TryEvent::Began { step, id, name } => traces.begin_try(job, step, id, name),
+            TryEvent::Ended { step, error } => traces.end_try(job, step, error),
+        };
+        core.look(|bridge, _now| bridge.observe_tries(Box::new(observer)));
+
         let nonces = Rng::new(seed);
         let state =
             State { jobs: BTreeMap::new(), intake: None, is_retired: false, taken: 0, nonces };
@@ -206,7 +213,8 @@ impl Process {
 
     fn accept(self: &Arc<Self>, waiting: Waiting) {
         let subject = waiting.subject();
-        let Waiting { work, lease, taken, .. } = waiting;
+        let Waiting { work, lease, context, taken, .. } = waiting;
+        let trace = work.trace;
         let job = Arc::new(Job::new(&self.node, subject));
         let (sender, outcome) = oneshot::channel();
 
@@ -215,9 +223,12 @@ impl Process {
             let id = match lease {
                 Some(grant) => bridge.worker().accept_task(now, grant),
                 None => {
-                    bridge.worker().accept_call(now, job::call_of(work, state.nonces.next_u64()))
+                    let span = context.and_then(|context| context.span);
+                    let call = job::call_of(work, span, state.nonces.next_u64());
+                    bridge.worker().accept_call(now, call)
                 }
             };
+            self.node.traces.begin_job(id, trace, context);
 
             let entry = Entry { job: Arc::clone(&job), outcome: Some(sender), ended_at: None };
             state.jobs.insert(id, entry);
@@ -308,7 +319,9 @@ impl Process {
             let worker = bridge.worker();
 
             let mut state = self.state.lock();
-            for (_id, mut entry) in state.jobs.extract_if(.., |id, _entry| !worker.has_job(*id)) {
+            for (id, mut entry) in state.jobs.extract_if(.., |id, _entry| !worker.has_job(*id)) {
+                self.node.traces.end_job(id);
+
                 let job = Arc::clone(&entry.job);
                 entry.finish(|| job.missing_outcome());
             }
@@ -355,7 +368,9 @@ impl Process {
     /// Ends every attempt, because the instance is gone. A job's own outcome stands.
     pub(super) fn abort(&self, fault_of: impl Fn(Subject) -> AgentFault) {
         let jobs = std::mem::take(&mut self.state.lock().jobs);
-        for mut entry in jobs.into_values() {
+        for (id, mut entry) in jobs {
+            self.node.traces.end_job(id);
+
             let subject = entry.job.subject;
             entry.finish(|| fault_of(subject));
         }

@@ -129,6 +129,7 @@ pub struct ActiveSpan {
     start: Time,
     id: SpanId,
     span: Option<Span>,
+    is_drop_an_error: bool,
 }
 
 impl std::fmt::Debug for ActiveSpan {
@@ -140,7 +141,20 @@ impl std::fmt::Debug for ActiveSpan {
 impl ActiveSpan {
     /// Starts a span now.
     pub fn start(tracer: &Arc<dyn Tracer>, span: Span) -> Self {
-        Self { tracer: Arc::clone(tracer), start: tracer.now(), id: span.id, span: Some(span) }
+        Self {
+            tracer: Arc::clone(tracer),
+            start: tracer.now(),
+            id: span.id,
+            span: Some(span),
+            is_drop_an_error: true,
+        }
+    }
+
+    /// Makes a drop a normal end of the span.
+    #[must_use]
+    pub const fn ending_on_drop(mut self) -> Self {
+        self.is_drop_an_error = false;
+        self
     }
 
     /// The span's id.
@@ -162,7 +176,8 @@ impl ActiveSpan {
 
 impl Drop for ActiveSpan {
     fn drop(&mut self) {
-        self.export(|span| Span { error: Some("cancelled".to_owned()), ..span });
+        let error = self.is_drop_an_error.then_some("cancelled");
+        self.export(|span| Span { error: error.map(str::to_owned), ..span });
     }
 }
 

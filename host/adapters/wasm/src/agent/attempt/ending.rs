@@ -24,6 +24,8 @@ impl Attempt {
         &self,
         outcome: Result<Payload, AgentFault>,
     ) -> Result<Completion, AgentFault> {
+        self.end_step_spans(outcome.as_ref().err());
+
         let halt = self.halt_for(&outcome);
         // New code may ignore the journal that an earlier attempt has written.
         let may_have_journal = self.lease.is_some() && self.number > 1 && outcome.is_ok();

@@ -7,6 +7,8 @@ use quorate_worker::{Ask, Need, OperationId, StepOptions, TryId, Turn, WaitId};
 use super::Attempt;
 use crate::agent::bindings::quorate::common::types::Fault;
 use crate::agent::bindings::quorate::workflow::journal::Outcome;
+use crate::agent::traces::SOLE_JOB;
+use crate::agent::work::AgentFault;
 
 /// A step that has begun and not ended.
 pub(super) struct Step {
@@ -79,12 +81,22 @@ impl Attempt {
 
         match self.next_turn(wait).await? {
             Turn::Start(try_id) => {
+                self.node.traces.begin_try(SOLE_JOB, operation, try_id, &name);
+
                 let step =
                     Step { name, operation, wait, try_id, event_bytes: 0, is_overtaken: false };
                 self.guest().steps.running.push(step);
                 Ok(None)
             }
             turn @ (Turn::End(_) | Turn::Abort) => Ok(self.outcomes(&[name], turn).await?.pop()),
+        }
+    }
+
+    /// Ends the spans of the steps that were running when the handler ended, with or without a fault.
+    pub(super) fn end_step_spans(&self, fault: Option<&AgentFault>) {
+        for step in &self.guest().steps.running {
+            let error = fault.map_or_else(|| "cancelled".to_owned(), AgentFault::to_string);
+            self.node.traces.end_try(SOLE_JOB, step.operation, Some(&error));
         }
     }
 
@@ -104,6 +116,7 @@ impl Attempt {
             Outcome::Failed(reason) => Err(self.console.lock().redact(&reason)),
         };
 
+        self.node.traces.end_try(SOLE_JOB, operation, outcome.as_ref().err().map(String::as_str));
         self.act(|run| run.end_step(operation, outcome)).await?;
         self.next_turn(wait).await?;
         self.block(|run| run.are_steps_stored().then_some(())).await

@@ -10,6 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_types::Payload;
 use quorate_types::progress::{AgentUpdate, Listener, ReadPosition};
+use quorate_types::span;
 use quorate_types::view::LeaseGrant;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
@@ -92,7 +93,8 @@ impl WorkerPool {
         mut wanted: watch::Receiver<()>,
     ) -> Result<Payload, AgentFault> {
         let (taken, mut assignment) = oneshot::channel();
-        let waiting = Waiting { work, lease, taken, queued_at: Instant::now() };
+        let context = span::current();
+        let waiting = Waiting { work, lease, context, taken, queued_at: Instant::now() };
         let subject = waiting.subject();
         let line = if self.state.lock().suspects.contains(&subject) {
             Line::Suspect

@@ -4,8 +4,9 @@ use std::future::ready;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_types::http::CallReport;
+use quorate_types::http::{CallReport, traceparent};
 use quorate_types::limits::DEFER_MS_MAX;
+use quorate_types::span::SpanId;
 use quorate_types::worker::{OutputPart, WorkerCall, WorkerCallId};
 use quorate_types::worker_stream::{WorkAnswer, WorkRequest};
 use quorate_types::{AgentId, NodeId, Payload};
@@ -159,7 +160,8 @@ impl Job {
     }
 }
 
-pub(super) fn call_of(work: Work, nonce: u64) -> WorkerCall {
+/// `span` is that of the work, if it is recorded.
+pub(super) fn call_of(work: Work, span: Option<SpanId>, nonce: u64) -> WorkerCall {
     // A work item has no field for a broadcast's swarm.
     let (content_type, swarm) = match work.content_type.rsplit_once("; quorate-swarm=") {
         Some((content_type, swarm)) => (content_type, Some(swarm.to_owned())),
@@ -176,7 +178,7 @@ pub(super) fn call_of(work: Work, nonce: u64) -> WorkerCall {
         deadline_ms: NO_DEADLINE_MS,
         attempt: work.attempt,
         trace: work.trace,
-        traceparent: None,
+        traceparent: span.map(|SpanId(span)| traceparent(work.trace, span)),
         reply: true,
         swarm,
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_types::span::SpanContext;
 use quorate_types::view::LeaseGrant;
 use quorate_types::{TaskId, TraceId};
 use tokio::sync::{Notify, oneshot};
@@ -32,6 +33,8 @@ pub(in crate::agent) struct Waiting {
     pub(in crate::agent) work: Work,
     /// Absent for a call.
     pub(in crate::agent) lease: Option<LeaseGrant>,
+    /// The span of the attempt. Absent if the node exports no traces.
+    pub(in crate::agent) context: Option<SpanContext>,
     pub(in crate::agent) taken: oneshot::Sender<Result<Assigned, AgentFault>>,
     pub(in crate::agent) queued_at: Instant,
 }

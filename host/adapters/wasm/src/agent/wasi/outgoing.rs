@@ -29,6 +29,7 @@ use crate::agent::console::SharedConsole;
 use crate::agent::env::AgentEnv;
 use crate::agent::gateway::{CurrentWork, Gateway};
 use crate::agent::grants::{Grant, Grants};
+use crate::agent::traces::{self, HEADER_ORIGIN, Parent, Traces};
 use crate::memory::buffer::{Buffer, BufferError, Buffers};
 
 /// Requests of one attempt that await the heads of their responses; further ones wait.
@@ -54,6 +55,7 @@ type Answer = Result<(Response<WasiBody>, Completion), Error>;
 
 pub(in crate::agent) struct Outgoing {
     client: Arc<Client>,
+    traces: Arc<Traces>,
     /// Changes at the end of each work item, and closes with the instance.
     work: watch::Sender<()>,
     pub(super) deadlocks: DeadlockDetector,
@@ -70,6 +72,12 @@ struct Client {
     in_flight: Semaphore,
 }
 
+/// The work on whose behalf a request has begun.
+struct Origin {
+    work: Option<CurrentWork>,
+    parent: Option<Parent>,
+}
+
 impl Outgoing {
     pub(in crate::agent) fn new(
         env: &Arc<dyn AgentEnv>,
@@ -77,6 +85,7 @@ impl Outgoing {
         console: &SharedConsole,
         buffers: &Buffers,
         gateway: Option<Arc<Gateway>>,
+        traces: &Arc<Traces>,
     ) -> Self {
         let client = Client {
             env: Arc::clone(env),
@@ -88,6 +97,7 @@ impl Outgoing {
         };
         Self {
             client: Arc::new(client),
+            traces: Arc::clone(traces),
             work: watch::Sender::new(()),
             deadlocks: DeadlockDetector::default(),
             scale: 1,
@@ -112,17 +122,22 @@ impl WasiHttpHooks for Outgoing {
         options: Option<RequestOptions>,
         _consumed: Completion,
     ) -> Box<dyn Future<Output = Answer> + Send> {
-        let request = request.map(|body| RequestBody {
+        let mut request = request.map(|body| RequestBody {
             body,
             has_ended: false,
             instance: self.work.subscribe(),
             waits: self.deadlocks.add_request(),
         });
 
+        // The interpreter's value follows any that a program has passed on from its own caller.
+        let origin = request.headers().get_all(HEADER_ORIGIN).iter().next_back();
+        let parent = self.traces.parent_of(origin.and_then(|origin| origin.to_str().ok()));
+        request.headers_mut().remove(HEADER_ORIGIN);
+
         let client = Arc::clone(&self.client);
-        let current = client.gateway.as_ref().and_then(|gateway| gateway.current_work());
+        let work = client.gateway.as_ref().and_then(|gateway| gateway.current_work());
         let options = options.unwrap_or_default();
-        Box::new(client.exchange(request, options, self.work.subscribe(), current))
+        Box::new(client.exchange(request, options, self.work.subscribe(), Origin { work, parent }))
     }
 
     fn p2_outgoing_body_chunk_size(&mut self) -> usize {
@@ -136,10 +151,10 @@ impl Client {
         request: Request<RequestBody>,
         options: RequestOptions,
         work: watch::Receiver<()>,
-        current: Option<CurrentWork>,
+        origin: Origin,
     ) -> Answer {
         let mut connection = self.buffers.create(0);
-        let sent = self.send(request, &options, &mut connection, current);
+        let sent = self.send(request, &options, &mut connection, origin);
         let sent = unless_orphaned(work.clone(), sent);
         let EgressResponse { status, headers, body } = sent.await.map_err(|it| self.report(it))?;
 
@@ -172,7 +187,7 @@ impl Client {
         request: Request<RequestBody>,
         options: &RequestOptions,
         connection: &mut Buffer,
-        current: Option<CurrentWork>,
+        origin: Origin,
     ) -> Result<EgressResponse, EgressError> {
         let (mut head, mut body) = request.into_parts();
         let mut start = self.buffers.create(EGRESS_BYTES_MAX + CHUNK_BYTES);
@@ -207,13 +222,13 @@ impl Client {
 
         // These use no connection, and a renewal must not queue behind the agent's own requests.
         if let Some(gateway) = gateway {
-            return gateway.send(request, current).await;
+            return gateway.send(request, origin.work).await;
         }
 
         // An upload must not wait for others, which may in turn wait for the guest that writes it.
         let _permit = if is_whole { Some(self.in_flight.acquire().await) } else { None };
         connection.reserve(CONNECTION_BYTES).map_err(no_memory)?;
-        self.env.send_http(request).await
+        traces::send_http(&*self.env, origin.parent, request).await
     }
 
     /// Most of WASI's error codes have no text, so the reason goes to the console.

@@ -13,6 +13,7 @@ use quorate_worker::Fault;
 use crate::agent::env::{AgentEnv, Level};
 use crate::agent::grants::{Grant, Grants};
 use crate::agent::redact::Redactor;
+use crate::agent::traces::Traces;
 use crate::memory::buffer::{Buffer, BufferError, Buffers};
 
 pub(in crate::agent) type Answer = ReplyFuture<Result<WorkAnswer, Fault>>;
@@ -23,6 +24,7 @@ pub(in crate::agent) struct Node {
     pub(in crate::agent) grants: Grants,
     pub(in crate::agent) redactor: Arc<Redactor>,
     pub(in crate::agent) buffers: Buffers,
+    pub(in crate::agent) traces: Arc<Traces>,
     /// The only task that the core may use.
     pub(in crate::agent) task: Option<TaskId>,
 }
@@ -72,6 +74,7 @@ impl Node {
     fn check(&self, request: &WorkRequest) -> Result<(), Fault> {
         let (task, uses_journal) = match request {
             WorkRequest::Write(write) => (Some(write.task), true),
+            WorkRequest::RunCode(call) => (Some(call.task), true),
             WorkRequest::ReadJournal { task, .. } | WorkRequest::Publish(task, _) => {
                 (Some(*task), true)
             }

@@ -47,6 +47,7 @@ pub(super) fn redact(redactor: &Redactor, request: &mut WorkRequest) {
         | WorkRequest::ReadJournal { .. }
         | WorkRequest::ReadState(..)
         | WorkRequest::Cancelling(_)
+        | WorkRequest::RunCode(_)
         | WorkRequest::Output(..)
         | WorkRequest::ReplyPart { .. }
         | WorkRequest::Respond { .. } => {}

@@ -26,6 +26,12 @@ impl TraceParent {
         Self { trace, span, flags: SAMPLED }
     }
 
+    /// Names a trace without a span of the sender. See [`Self::parent`].
+    pub fn without_parent(trace: TraceId, is_sampled: bool) -> Self {
+        let span = u64::try_from(trace.0 >> 64).unwrap_or(1).max(1);
+        Self { trace, span, flags: if is_sampled { SAMPLED } else { 0 } }
+    }
+
     /// Whether the sender records the trace.
     pub const fn is_sampled(self) -> bool {
         self.flags & SAMPLED != 0
@@ -34,7 +40,7 @@ impl TraceParent {
     /// The sender's span. A sender that names a trace without recording spans repeats the first
     /// half of the trace id instead, and then has none.
     pub fn parent(self) -> Option<SpanId> {
-        (u128::from(self.span) != (self.trace.0 >> 64).max(1)).then_some(SpanId(self.span))
+        (self.span != Self::without_parent(self.trace, false).span).then_some(SpanId(self.span))
     }
 
     /// Parses a header. Returns `None` for an invalid one, which the receiver must ignore.
