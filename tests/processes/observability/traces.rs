@@ -1,19 +1,8 @@
 //! The spans that the nodes of a cluster export to an OTLP receiver.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::Arc;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt as _, Empty};
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
-use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
-use opentelemetry_proto::tonic::common::v1::any_value;
-use parking_lot::Mutex;
-use prost::Message as _;
 use quorate_client::CallRequest;
 use quorate_types::http::{Exchange, Registration, TraceParent, traceparent};
 use quorate_types::span::SpanId;
@@ -21,8 +10,9 @@ use quorate_types::{Payload, TraceId};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
+use super::collector::{Receiver, named, start_node};
 use crate::guests;
-use crate::harness::{self, Program, TIMEOUT, agent, client, create_cluster, until, until_async};
+use crate::harness::{self, Program, TIMEOUT, agent, client, create_cluster, until_async};
 
 /// The span of the application that sends the requests.
 const CALLER: u64 = 0xb7ad_6b71_6920_3331;
@@ -32,109 +22,6 @@ const RELAYS: &str = "(if (local.get 10) (then
       (call $call (i32.const 80) (i32.const 3) (i32.const 0) (i32.const 0) (i32.const 0)
         (i32.const 0) (i32.const 60000) (i32.const 0) (i32.const 384))))
     (call $inline (i32.const 64) (i32.const 6))";
-
-#[derive(Clone, Debug)]
-struct Span {
-    trace: TraceId,
-    id: u64,
-    parent: Option<u64>,
-    name: String,
-    node: String,
-    /// The resource's attributes, and the export request's headers.
-    origin: BTreeMap<String, String>,
-    error: Option<String>,
-}
-
-/// An OTLP/HTTP receiver on loopback.
-#[derive(Clone, Default)]
-struct Receiver(Arc<Mutex<Vec<Span>>>);
-
-impl Receiver {
-    /// Returns a running receiver and its URL.
-    async fn start() -> (Self, String) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let endpoint = format!("http://{}", listener.local_addr().expect("bound"));
-        let receiver = Self::default();
-        tokio::spawn(receiver.clone().serve(listener));
-        (receiver, endpoint)
-    }
-
-    async fn serve(self, listener: TcpListener) {
-        while let Ok((stream, _peer)) = listener.accept().await {
-            let receiver = self.clone();
-            let service = service_fn(move |request| receiver.clone().export(request));
-            tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
-        }
-    }
-
-    async fn export(
-        self,
-        request: hyper::Request<Incoming>,
-    ) -> hyper::Result<hyper::Response<Empty<Bytes>>> {
-        assert_eq!(request.uri().path(), "/v1/traces");
-        assert_eq!(request.headers()["content-type"], "application/x-protobuf");
-        let headers = request.headers().clone();
-        let body = request.into_body().collect().await?.to_bytes();
-        for batch in ExportTraceServiceRequest::decode(body).expect("OTLP").resource_spans {
-            let mut origin = BTreeMap::new();
-            for (name, value) in &headers {
-                origin.insert(name.to_string(), value.to_str().expect("ASCII").to_owned());
-            }
-            for attribute in batch.resource.expect("a resource").attributes {
-                let value = attribute.value.and_then(|it| it.value);
-                if let Some(any_value::Value::StringValue(text)) = value {
-                    origin.insert(attribute.key, text);
-                }
-            }
-            let node = origin["service.instance.id"].clone();
-            for span in batch.scope_spans.into_iter().flat_map(|scope| scope.spans) {
-                assert!((1..=span.end_time_unix_nano).contains(&span.start_time_unix_nano));
-                let id = |bytes: Vec<u8>| <[u8; 8]>::try_from(bytes).ok().map(u64::from_be_bytes);
-                self.0.lock().push(Span {
-                    trace: TraceId(u128::from_be_bytes(
-                        span.trace_id.try_into().expect("16 bytes"),
-                    )),
-                    id: id(span.span_id).expect("8 bytes"),
-                    parent: id(span.parent_span_id),
-                    name: span.name,
-                    node: node.clone(),
-                    origin: origin.clone(),
-                    error: span.status.map(|status| status.message).filter(|it| !it.is_empty()),
-                });
-            }
-        }
-        Ok(hyper::Response::new(Empty::new()))
-    }
-
-    /// Waits for a trace's spans, and asserts that they form this tree below `root`. Each line of
-    /// `tree` is a span's name, indented by its depth, and siblings are in the order of their names.
-    #[track_caller]
-    fn expect(&self, trace: TraceId, root: Option<u64>, tree: &[&str]) -> Vec<Span> {
-        let mut spans = until(&format!("the spans of {tree:?}"), || {
-            let spans: Vec<_> =
-                self.0.lock().iter().filter(|it| it.trace == trace).cloned().collect();
-            (spans.len() >= tree.len()).then_some(spans)
-        });
-        let ids: BTreeSet<u64> = spans.iter().map(|span| span.id).collect();
-        assert_eq!((ids.len(), spans.len()), (tree.len(), tree.len()), "{spans:#?}");
-        spans.sort_by(|one, other| one.name.cmp(&other.name));
-        assert_eq!(outline(&spans, root), tree, "{spans:#?}");
-        spans
-    }
-}
-
-fn outline(spans: &[Span], parent: Option<u64>) -> Vec<String> {
-    let mut lines = Vec::new();
-    for span in spans.iter().filter(|span| span.parent == parent) {
-        lines.push(span.name.clone());
-        lines.extend(outline(spans, Some(span.id)).iter().map(|line| format!(" {line}")));
-    }
-    lines
-}
-
-fn named<'a>(spans: &'a [Span], name: &str) -> &'a Span {
-    spans.iter().find(|span| span.name == name).expect(name)
-}
 
 /// Node 1 takes the requests, node 2 has the external worker, and node 3 hosts the agent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -175,7 +62,7 @@ async fn tasks_calls_and_broadcasts_each_give_one_connected_trace() {
     post("/v1/call/dig", from_caller(3), json!({})).await;
     let tree = ["POST /v1/call/{capability}", " call", "  agent run", "   call", "    agent run"];
     receiver.expect(TraceId(3), Some(CALLER), &tree);
-    assert!(receiver.0.lock().iter().all(|span| span.trace != TraceId(2)), "it was not sampled");
+    assert!(receiver.spans().iter().all(|span| span.trace != TraceId(2)), "it was not sampled");
 
     post("/v1/swarms/crew/broadcast?replies=true", from_caller(4), json!({})).await;
     let route = "POST /v1/swarms/{name}/broadcast";
@@ -215,20 +102,8 @@ async fn tasks_calls_and_broadcasts_each_give_one_connected_trace() {
     let spans = receiver.expect(trace, None, &["POST /v1/call/{capability}", " call"]);
     assert_eq!(span_of(header), Some(SpanId(named(&spans, "call").id)));
 
-    let traces: BTreeSet<TraceId> = receiver.0.lock().iter().map(|span| span.trace).collect();
+    let traces: BTreeSet<TraceId> = receiver.spans().iter().map(|span| span.trace).collect();
     assert_eq!(traces.len(), 5, "polls, reports and probes start no trace");
-}
-
-/// Starts one node without agents. Returns it with its URL and its token.
-fn start_node(dir: &Path, variables: &[(&str, &str)]) -> (Program, String, String) {
-    let cluster = create_cluster(dir, 1, Vec::new());
-    let (data, context) = (dir.display().to_string(), dir.join("context").display().to_string());
-    let mut variables = variables.to_vec();
-    variables.push(("QUORATE_CONTEXT", context.as_str()));
-    let arguments = ["dev", "--nodes", "1", "--data", &data, "-o", "json"];
-    let mut dev = Program::start(&arguments, dir.join("dev.log"), &variables);
-    dev.first_json();
-    (dev, cluster.urls()[0].clone(), cluster.token().to_owned())
 }
 
 /// The number of the node's warnings that contain `text`.
@@ -253,7 +128,7 @@ async fn standard_variables_are_followed_or_give_a_warning() {
         ("OTEL_RESOURCE_ATTRIBUTES", "a=b%20c,service.name=replaced"),
         ("OTEL_SERVICE_NAME", "billing"),
     ];
-    let (_dev, url, token) = start_node(dir.path(), &variables);
+    let (_dev, url, token) = start_node(dir.path(), &[], &variables);
     let post = async |path: &str, headers: &[(&str, &str)], body: &Value| {
         let mut request = harness::http().post(format!("{url}{path}")).bearer_auth(&token);
         for (name, value) in headers {
@@ -285,7 +160,7 @@ async fn standard_variables_are_followed_or_give_a_warning() {
     client([url.clone()], &token).mcp(&tool_call(4), None).await.expect("an answer");
     receiver.expect(TraceId(4), Some(CALLER), &["POST /mcp", " POST /v1/tasks", "  task submit"]);
 
-    let traces: BTreeSet<TraceId> = receiver.0.lock().iter().map(|span| span.trace).collect();
+    let traces: BTreeSet<TraceId> = receiver.spans().iter().map(|span| span.trace).collect();
     assert_eq!(traces, BTreeSet::from([2, 3, 4].map(TraceId)), "only sampled parents are followed");
     for text in ["PROTOCOL=grpc", "COMPRESSION", "tracestate", "calls only", "overruled a caller"] {
         assert_eq!(warnings(dir.path(), text), 1, "{text}");
@@ -303,7 +178,7 @@ async fn node_runs_with_an_https_collector_and_no_ca_certificates() {
         ("SSL_CERT_FILE", "/dev/null"),
         ("SSL_CERT_DIR", empty.path().to_str().expect("UTF-8")),
     ];
-    let (_dev, url, token) = start_node(dir.path(), &variables);
+    let (_dev, url, token) = start_node(dir.path(), &[], &variables);
     let request = harness::http().get(format!("{url}/v1/tasks")).bearer_auth(token);
     assert_eq!(request.send().await.expect("an answer").status(), 200);
     assert_eq!(warnings(dir.path(), "install ca-certificates"), 1);
