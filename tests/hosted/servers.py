@@ -17,14 +17,14 @@ from quorate import Client
 
 
 class Servers:
-    def __init__(self, stack: ExitStack, host: str) -> None:
+    def __init__(self, stack: ExitStack, host: str, env: dict[str, str] | None = None) -> None:
         self.home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-hosted-")))
         settings = {
             "QUORATE_PLUGINS_UNSIGNED": "true",
             "QUORATE_PLUGINS_HTTP": host,
             "QUORATE_PLUGINS_CACHE_DIR": str(compile_cache()),
         }
-        self._cluster = Cluster(QUORATE, self.home, stack, settings)
+        self._cluster = Cluster(QUORATE, self.home, stack, settings | (env or {}))
 
     def client(self, namespace: str = "default") -> Client:
         token = self._cluster.settings["QUORATE_TOKEN"]
