@@ -10,3 +10,4 @@ pub mod metrics;
 pub mod network;
 pub mod quorum;
 pub mod service;
+pub mod tcp_egress;

@@ -391,6 +391,17 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         self.parts.groups.view(GroupId::SYSTEM).member_list().restrictions().clone()
     }
 
+    fn member_addresses(&self) -> Vec<String> {
+        let system = self.parts.groups.view(GroupId::SYSTEM);
+
+        let mut addresses = Vec::new();
+        for member in system.member_list().members() {
+            addresses.push(member.address.clone());
+            addresses.extend(system.node(member.id).and_then(|record| record.api.clone()));
+        }
+        addresses
+    }
+
     fn rotation(&self) -> Option<Rotation> {
         self.parts.groups.view(GroupId::SYSTEM).rotation().cloned()
     }

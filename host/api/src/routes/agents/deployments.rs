@@ -6,7 +6,7 @@ use futures::future::join_all;
 use quorate_types::agent_log::{AgentLogs, LOG_LINES_MAX, LogQuery};
 use quorate_types::deployment::{
     CheckedComponent, DeploymentDetail, DeploymentName, DeploymentRequest, DeploymentSpec,
-    DeploymentView, Deployments, Replicas,
+    DeploymentView, Deployments, Replicas, is_public_rule,
 };
 use quorate_types::http::{agreed_namespace, check_addressable};
 use quorate_types::plugin::Version;
@@ -126,6 +126,10 @@ async fn component_of(input: &Input) -> Result<(Digest, DeploymentSpec), ApiErro
     capabilities.iter().try_for_each(|name| check_addressable("a capability", name))?;
     spec.swarms.iter().try_for_each(|name| check_addressable("a swarm", name))?;
     input.warn_of_capabilities(capabilities);
+    if spec.http.iter().any(|host| is_public_rule(host)) {
+        let advice = "to allow every public host, send `\"http_public\": true`";
+        input.warn(format!("`public` in `http` is the name of one host; {advice}"));
+    }
 
     let is_release = plugin.is_some();
     let digest = match (plugin, digest) {

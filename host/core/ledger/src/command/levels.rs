@@ -49,6 +49,7 @@ pub(super) fn cluster_level(command: &ClusterCommand) -> u32 {
 pub(super) fn deployment_level(command: &DeploymentCommand) -> u32 {
     use DeploymentCommand::*;
     match command {
+        Deploy(new) if new.spec.has_tcp_or_public() => FEATURE_LEVEL_SAFE_RUNS,
         Deploy(new) if new.from_source => FEATURE_LEVEL_SOURCE,
         Deploy(new) => spec_level(&new.spec),
         SetVersions(report) if report.checks_replay() => FEATURE_LEVEL_SAFE_RUNS,

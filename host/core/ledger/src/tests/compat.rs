@@ -170,6 +170,10 @@ fn system_commands() -> Samples<SystemCommand> {
             id: id(), plugin: "crier".into(), digest: DIGEST, origin: None, from_source: false,
             spec: deployment_spec_with_files(),
         })),
+        "deploy-with-tcp" => Deploy(Box::new(crate::NewDeployment {
+            id: id(), plugin: "crier".into(), digest: DIGEST, origin: None, from_source: false,
+            spec: deployment_spec_with_tcp(),
+        })),
         "deny" => Deny(id(), "why".into()),
         "scale" => Scale(id(), replicas),
         "undeploy" => Undeploy(id()),
@@ -192,6 +196,13 @@ fn deployment_spec_with_files() -> quorate_types::deployment::DeploymentSpec {
     spec.memory_bytes = Some(256 << 20);
     spec.success_statuses = [1].into();
     spec.stream_output = true;
+    spec
+}
+
+fn deployment_spec_with_tcp() -> quorate_types::deployment::DeploymentSpec {
+    let mut spec = deployment_spec();
+    spec.http_public = true;
+    spec.tcp = vec!["db.internal:5432".into()];
     spec
 }
 

@@ -1,6 +1,7 @@
 //! Deployments: agents whose replicas the cluster places on its nodes.
 
 mod instance;
+mod network;
 mod source;
 
 use std::borrow::Cow;
@@ -17,6 +18,7 @@ use crate::id::{AgentId, Digest, Incarnation, Index, NodeId};
 use crate::plugin::Version;
 use crate::query::Consistency;
 pub use instance::{Mount, TMP_PATH};
+pub use network::{PUBLIC_RULE, is_public_rule};
 pub use source::{
     KEPT_VERSIONS_MAX, KeptVersion, ReplicaVersions, SourceVersion, too_many_versions,
 };
@@ -109,6 +111,14 @@ pub struct DeploymentSpec {
     pub grants: Option<BTreeSet<String>>,
     /// The hosts that the replicas may send HTTP requests to. A node must allow them too.
     pub http: Vec<String>,
+    /// Whether they may also send requests to every host that has a public address outside the
+    /// cluster. A node must allow that too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub http_public: bool,
+    /// The hosts to which the replicas may open TCP connections, each as `HOST:PORT`. A node must
+    /// allow them too.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tcp: Vec<String>,
     /// Whether every call and task gets a new instance.
     pub fresh: bool,
     /// The name of the agent for which each replica is a standby.
@@ -159,6 +169,8 @@ impl DeploymentSpec {
             capabilities: None,
             grants: None,
             http: Vec::new(),
+            http_public: false,
+            tcp: Vec::new(),
             fresh: false,
             standby_for: None,
             swarms: BTreeSet::new(),

@@ -263,6 +263,11 @@ pub trait NodeService: Send + Sync + 'static {
         Restrictions::new()
     }
 
+    /// The address for peers and the API's URL of each member, in this node's applied state.
+    fn member_addresses(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// The latest rotation of the cluster secret, in this node's applied state.
     fn rotation(&self) -> Option<Rotation> {
         None

@@ -97,7 +97,8 @@ impl Share {
         let Some(before) = self.loaded.replace(loaded.clone()) else { return };
         let settings = |spec: &DeploymentSpec| {
             let variables = (spec.env.clone(), spec.secrets.clone());
-            (spec.slots, spec.fresh, spec.grants.clone(), spec.http.clone(), variables)
+            let hosts = (spec.http_rules(), spec.tcp.clone());
+            (spec.slots, spec.fresh, spec.grants.clone(), hosts, variables)
         };
         // Only the plugin host sees the values of secrets, and any revision may have changed them.
         let spec = &loaded.record.spec;

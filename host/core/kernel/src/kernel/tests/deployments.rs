@@ -3,6 +3,7 @@
 use quorate_types::deployment::{
     DeploymentName, DeploymentRequest, DeploymentSpec, DeploymentState, DeploymentView, Replicas,
 };
+use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
 use quorate_types::plugin::{Publisher, PublisherKey, RegistryChange, Release, Version};
 
 use super::*;
@@ -87,6 +88,29 @@ fn replicas_come_and_go_without_disturbing_other_work() {
     let idle = env.index(GroupId::SYSTEM);
     env.advance(20 * SECOND);
     assert_eq!(env.index(GroupId::SYSTEM), idle);
+}
+
+#[test]
+fn tcp_and_public_wait_for_level_28_and_then_replace_the_replicas() {
+    let changes: [fn(&mut DeploymentSpec); 2] =
+        [|spec| spec.tcp = vec!["db:1".to_owned()], |spec| spec.http_public = true];
+
+    for change in changes {
+        let mut spec = count(1);
+        change(&mut spec);
+
+        let mut old = Harness::with_empty_log(ShardLayout::ONE, &[], &[NODE]);
+        old.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SAFE_RUNS - 1));
+        old.lead(true);
+        let error = old.error(deploy(spec.clone())).to_string();
+        assert!(error.contains("requires a higher feature level, 28"), "{error}");
+
+        let mut env = node();
+        env.change(deploy(spec));
+        env.hosting.clear();
+        env.change(deploy(count(1)));
+        assert!(matches!(env.hosting[..], [Hosting::Add { .. }]), "the rule is withdrawn");
+    }
 }
 
 #[test]

@@ -13,7 +13,7 @@ use crate::limits::{ROLE_AGENTS_MAX, check_agent, check_name};
 
 /// Leaves space for a replica's number within an agent's name.
 const NAME_BYTES_MAX: usize = 120;
-/// Grants, and HTTP hosts, of one deployment.
+/// Grants, HTTP hosts, and TCP hosts, of one deployment.
 const LIST_MAX: usize = 64;
 
 /// Validates a deployment's name and settings.
@@ -63,6 +63,10 @@ pub fn check_deployment(id: &DeploymentName, spec: &DeploymentSpec) -> Result<()
     }
     grants.into_iter().try_for_each(|grant| check_name("a grant", grant))?;
     spec.http.iter().try_for_each(|host| check_name("an HTTP host", host))?;
+    if spec.tcp.len() > LIST_MAX {
+        return invalid(format!("too many TCP hosts; the limit is {LIST_MAX}"));
+    }
+    spec.tcp.iter().try_for_each(|host| check_name("a TCP host", host))?;
     check_labels(&spec.on).map_err(RequestError::Invalid)?;
     check_agent_labels(&spec.labels)?;
     check_variables(&spec.env, &spec.secrets)?;

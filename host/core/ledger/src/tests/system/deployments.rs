@@ -396,6 +396,27 @@ fn deploy_records_no_previous_version_at_level_27() {
 }
 
 #[test]
+fn tcp_and_public_need_level_28_also_from_source() {
+    let changes: [fn(&mut DeploymentSpec); 2] =
+        [|spec| spec.tcp = vec!["db:1".into()], |spec| spec.http_public = true];
+
+    for change in changes {
+        let mut spec = count(1);
+        change(&mut spec);
+
+        for from_source in [false, true] {
+            let command = deploy(NewDeployment { from_source, ..new(spec.clone()) });
+            assert_eq!(crate::Command::from(command.clone()).level(), 28);
+
+            let mut world = cluster();
+            assert_eq!(world.outcome(command), Outcome::Done);
+            world.restart();
+            assert_eq!(world.deployed().spec, spec);
+        }
+    }
+}
+
+#[test]
 fn deployment_from_source_keeps_a_limited_number_of_versions() {
     let mut world = cluster();
     let record = |world: &World| world.ledger.deployment(&id()).expect("a deployment").clone();
@@ -447,11 +468,12 @@ fn untrusted_older_and_invalid_deployments_change_nothing() {
 
     let other = world.refusal(deploy(NewDeployment { plugin: "other".into(), ..new(count(1)) }));
     assert!(matches!(other, RequestError::Conflict(_)), "{other}");
-    let changes: [fn(&mut DeploymentSpec); 6] = [
+    let changes: [fn(&mut DeploymentSpec); 7] = [
         |spec| spec.replicas = Replicas::Count(4_097),
         |spec| spec.slots = 0,
         |spec| spec.weight = u32::MAX,
         |spec| spec.http = vec![String::new()],
+        |spec| spec.tcp = vec!["db:1".into(); 65],
         |spec| _ = spec.on.insert("no spaces".into(), "a".into()),
         |spec| spec.standby_for = Some("crier.1".into()),
     ];

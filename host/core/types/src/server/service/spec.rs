@@ -216,6 +216,10 @@ impl Request {
                 op("reading the logs of agents", VIEWER, UNAUDITED, Other),
             Self::Deployment(DeploymentRequest::KeptVersions(..)) =>
                 op("reading the versions of a deployment", VIEWER, UNAUDITED, Other),
+            Self::Deployment(DeploymentRequest::Deploy(.., spec)) if spec.has_tcp_or_public() =>
+                op("`--tcp` or `--http public`", OPERATOR, AUDITED, Command).needs(FEATURE_LEVEL_SAFE_RUNS, true),
+            Self::Deployment(DeploymentRequest::Check(.., spec)) if spec.has_tcp_or_public() =>
+                op("`--tcp` or `--http public`", OPERATOR, UNAUDITED, Other).needs(FEATURE_LEVEL_SAFE_RUNS, true),
             Self::Deployment(DeploymentRequest::Check(..)) =>
                 op("checking a component", OPERATOR, UNAUDITED, Other),
             Self::Deployment(DeploymentRequest::ReportVersions(report)) =>
