@@ -1,4 +1,4 @@
-//! Outbound HTTP for agents, restricted to an allowlist. Both bodies stream.
+//! Outbound HTTP and TCP for agents, restricted to allowlists. Both bodies of a request stream.
 //!
 //! Redirects are not followed, since they could leave the allowlist. A proxy comes from the node's
 //! config, and never from variables such as `HTTPS_PROXY`.
@@ -7,9 +7,13 @@
 //! doubt, whatever the method: only the agent knows whether the server takes a repetition well.
 
 mod allowlist;
+mod dial;
 mod proxy;
+mod public;
+mod tcp;
 #[cfg(test)]
 mod tests;
+mod tls;
 
 use std::error::Error;
 use std::io;
@@ -25,20 +29,24 @@ use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Method, Request, Uri};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::connect::capture_connection;
-use hyper_util::client::legacy::{Builder, Client};
+use hyper_util::client::legacy::{Builder, Client, ResponseFuture};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use quorate_types::http_egress::{
     Chunks, EgressError, EgressErrorKind as Kind, EgressRequest, EgressResponse,
 };
 use quorate_types::service::{BorrowedFuture, Source};
 use quorate_types::text::error_chain;
-use rustix::process::{Resource, getrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 
-pub use allowlist::{covers, rule_warning};
+use allowlist::Reach;
+pub use allowlist::{Allowlist, covers, rule_warning};
 use proxy::{Connector, ProxyError};
 pub use proxy::{InvalidProxy, Proxy};
+pub use public::MemberAddresses;
+use public::{NotPublic, PublicFilter};
+pub use tcp::{InvalidTcpRule, TcpConnections, TcpRule};
+use tls::{NO_ROOTS, Roots};
 
 /// Headers that agents may not set, because they could reroute a request or change its framing.
 const RESERVED_HEADERS: [&str; 8] = [
@@ -58,69 +66,81 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_MAX: usize = 32;
 /// The time for a connection and its handshake, unless the agent sets one.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Open requests get one in this many of the process's descriptors. Further ones wait.
-const DESCRIPTOR_SHARE: u64 = 4;
 
 type Body = UnsyncBoxBody<Bytes, EgressError>;
 type TlsClient = Client<HttpsConnector<Connector>, Body>;
 
-/// An HTTP client whose connection pool is shared by all agents of a node.
+/// The connections that one connector has made.
 #[derive(Debug)]
-pub struct HttpEgress {
+struct Pool {
     builder: Builder,
     connector: Connector,
     plain: Client<Connector, Body>,
     /// Built by the first HTTPS request, because only that needs the system's CA certificates.
     tls: OnceLock<TlsClient>,
-    /// One permit per open request. Created at first use, by when the node has raised its limit.
-    descriptors: OnceLock<Arc<Semaphore>>,
 }
 
-fn default_provider() -> rustls::crypto::CryptoProvider {
-    rustls::crypto::aws_lc_rs::default_provider()
-}
-
-impl HttpEgress {
-    /// Creates a client. A proxy does not widen any allowlist.
-    pub fn new(proxy: Option<Proxy>) -> Self {
-        Self::with_idle_timeout(proxy, IDLE_TIMEOUT)
-    }
-
-    fn with_idle_timeout(proxy: Option<Proxy>, idle_timeout: Duration) -> Self {
+impl Pool {
+    fn new(connector: Connector, idle_timeout: Duration) -> Self {
         let mut builder = Client::builder(TokioExecutor::new());
         builder.pool_timer(TokioTimer::new()).pool_idle_timeout(idle_timeout);
         builder.pool_max_idle_per_host(IDLE_MAX);
 
-        let connector = Connector::new(proxy);
+        Self { plain: builder.build(connector.clone()), connector, builder, tls: OnceLock::new() }
+    }
+
+    fn tls(&self) -> Result<&TlsClient, EgressError> {
+        let roots = Roots::of_machine().ok_or_else(|| Kind::Certificate.because(NO_ROOTS))?;
+
+        Ok(self.tls.get_or_init(|| {
+            let https = HttpsConnectorBuilder::new().with_tls_config(roots.https_config());
+            let connector = self.connector.clone();
+            self.builder.build(https.https_only().enable_http1().wrap_connector(connector))
+        }))
+    }
+
+    fn request(&self, mut request: Request<Body>) -> Result<ResponseFuture, EgressError> {
+        if request.uri().scheme_str() == Some("https") {
+            return Ok(self.tls()?.request(request));
+        }
+
+        if let Some(credential) = self.connector.credential_for(request.uri()) {
+            request.headers_mut().insert(header::PROXY_AUTHORIZATION, credential);
+        }
+        Ok(self.plain.request(request))
+    }
+}
+
+/// An HTTP client whose connection pools are shared by all agents of a node.
+#[derive(Debug)]
+pub struct HttpEgress {
+    /// For hosts that a rule names. These connections may end at any address.
+    named: Pool,
+    /// For the rule `public`. A pool is keyed by name, so this rule must not share the other one.
+    public: Pool,
+    /// One permit per open request; further ones wait. Created at first use, by when the node has
+    /// raised its limit.
+    descriptors: OnceLock<Arc<Semaphore>>,
+}
+
+impl HttpEgress {
+    /// Creates a client for a machine outside a cluster. A proxy does not widen any allowlist.
+    pub fn new(proxy: Option<Proxy>) -> Self {
+        Self::in_cluster(proxy, Box::new(|| Ok(Vec::new())))
+    }
+
+    /// Creates a client whose rule `public` also excludes the cluster's `members`.
+    pub fn in_cluster(proxy: Option<Proxy>, members: MemberAddresses) -> Self {
+        let filter = PublicFilter::new(members);
         Self {
-            plain: builder.build(connector.clone()),
-            connector,
-            builder,
-            tls: OnceLock::new(),
+            named: Pool::new(Connector::new(proxy.clone(), None), IDLE_TIMEOUT),
+            public: Pool::new(Connector::new(proxy, Some(filter)), IDLE_TIMEOUT),
             descriptors: OnceLock::new(),
         }
     }
 
-    fn tls(&self) -> Result<&TlsClient, EgressError> {
-        if let Some(client) = self.tls.get() {
-            return Ok(client);
-        }
-
-        let roots = HttpsConnectorBuilder::new().with_provider_and_native_roots(default_provider());
-        let roots = roots.map_err(|_none_found| {
-            Kind::Certificate
-                .because("this machine has no root certificates; install ca-certificates")
-        })?;
-        let connector = roots.https_only().enable_http1().wrap_connector(self.connector.clone());
-        Ok(self.tls.get_or_init(|| self.builder.build(connector)))
-    }
-
     async fn descriptor(&self, wait_max: Duration) -> Result<OwnedSemaphorePermit, EgressError> {
-        let descriptors = self.descriptors.get_or_init(|| {
-            let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-            let share = u32::try_from(limit / DESCRIPTOR_SHARE).unwrap_or(u32::MAX);
-            Arc::new(Semaphore::new(share as usize))
-        });
+        let descriptors = self.descriptors.get_or_init(|| Arc::new(dial::descriptor_share()));
 
         let permit = timeout(wait_max, Arc::clone(descriptors).acquire_owned()).await;
         permit.ok().and_then(Result::ok).ok_or_else(|| {
@@ -128,13 +148,21 @@ impl HttpEgress {
         })
     }
 
-    /// Sends a request if its host is in the `hosts` allowlist, and waits for the response's head.
+    /// Sends a request if the allowlist has its host, and waits for the response's head.
     pub async fn send(
         &self,
-        hosts: &[String],
+        allowlist: &Allowlist,
         request: EgressRequest,
     ) -> Result<EgressResponse, EgressError> {
-        let head = checked_head(hosts, &request)?;
+        let head = checked_head(&request)?;
+        let uri = head.uri().clone();
+        let scheme = uri.scheme_str().unwrap_or_default();
+        let authority = uri.authority().map_or("", |authority| authority.as_str());
+        let pool = match allowlist.check(scheme, authority)? {
+            Reach::Anywhere => &self.named,
+            Reach::Public => &self.public,
+        };
+
         let EgressRequest { url, body, rest, connect_timeout, response_timeout, .. } = request;
         let connect_timeout = connect_timeout.unwrap_or(CONNECT_TIMEOUT);
         let response_timeout = response_timeout.unwrap_or(Duration::MAX);
@@ -144,15 +172,7 @@ impl HttpEgress {
         let mut request = head.map(|()| request_body(body, rest, writing));
         let connection = capture_connection(&mut request);
         let is_connected = || connection.connection_metadata().is_some();
-
-        let response = if request.uri().scheme_str() == Some("https") {
-            self.tls()?.request(request)
-        } else {
-            if let Some(credential) = self.connector.credential_for(request.uri()) {
-                request.headers_mut().insert(header::PROXY_AUTHORIZATION, credential);
-            }
-            self.plain.request(request)
-        };
+        let response = pool.request(request)?;
 
         let no_connection = async {
             sleep(connect_timeout).await;
@@ -172,7 +192,11 @@ impl HttpEgress {
         let (head, body) = match response {
             Ok(response) => response.into_parts(),
             Err(error) if error.is_connect() => {
-                return Err(kind_of(&error).because(format!("{url}: {}", error_chain(&error))));
+                let kind = kind_of(&error);
+                if kind == Kind::Denied {
+                    return Err(allowlist.not_public(scheme, authority));
+                }
+                return Err(kind.because(format!("{url}: {}", error_chain(&error))));
             }
             Err(error) => return Err(cut(&url, &error)),
         };
@@ -185,21 +209,13 @@ impl HttpEgress {
     }
 }
 
-/// Builds the head to send, if the request is valid and its host is in the `hosts` allowlist.
-fn checked_head(hosts: &[String], request: &EgressRequest) -> Result<Request<()>, EgressError> {
+/// Builds the head to send, if the request is valid.
+fn checked_head(request: &EgressRequest) -> Result<Request<()>, EgressError> {
     let EgressRequest { method, url, headers, .. } = request;
     let invalid = |what: &str| Kind::Invalid.because(format!("`{url}`: {what}"));
     let uri: Uri = url.parse().map_err(|_bad| invalid("invalid URL"))?;
-    let (Some(scheme @ ("http" | "https")), Some(authority)) = (uri.scheme_str(), uri.authority())
-    else {
+    if !matches!(uri.scheme_str(), Some("http" | "https")) || uri.authority().is_none() {
         return Err(invalid("the URL must start with http:// or https://"));
-    };
-    if !allowlist::allows(hosts, scheme, authority.as_str()) {
-        return Err(Kind::Denied.because(format!(
-            "host `{authority}` is not allowed (this agent may reach {}); add it to `http` \
-             under [[agent]] in the config file, or deploy the agent with `--http`",
-            if hosts.is_empty() { "no host".to_owned() } else { hosts.join(", ") }
-        )));
     }
 
     let mut head = Request::new(());
@@ -273,6 +289,9 @@ fn timed_out(url: &str, is_connected: bool) -> EgressError {
 
 /// Classifies a failure to connect.
 fn kind_of(error: &(dyn Error + 'static)) -> Kind {
+    if error.is::<NotPublic>() {
+        return Kind::Denied;
+    }
     if error.is::<ProxyError>() {
         return Kind::Node;
     }

@@ -18,6 +18,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tower_service::Service;
 
+use crate::public::PublicFilter;
+use crate::{CONNECT_TIMEOUT, dial};
+
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A forward proxy, with the hosts that are reached without it.
@@ -52,14 +55,16 @@ pub(crate) struct ProxyError(#[source] BoxError);
 pub(crate) struct Connector {
     tcp: HttpConnector,
     proxy: Option<Proxy>,
+    /// Set if the connector may reach only public addresses.
+    filter: Option<Arc<PublicFilter>>,
 }
 
 impl Connector {
-    pub(crate) fn new(proxy: Option<Proxy>) -> Self {
+    pub(crate) fn new(proxy: Option<Proxy>, filter: Option<PublicFilter>) -> Self {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
-        Self { tcp, proxy }
+        Self { tcp, proxy, filter: filter.map(Arc::new) }
     }
 
     fn proxy_for(&self, target: &Uri) -> Option<Intercept> {
@@ -68,10 +73,17 @@ impl Connector {
 
     /// The value of `Proxy-Authorization` for a plain HTTP request.
     pub(crate) fn credential_for(&self, target: &Uri) -> Option<HeaderValue> {
+        // A request in a tunnel would carry the credential to the host.
+        if self.filter.is_some() {
+            return None;
+        }
         self.proxy_for(target)?.basic_auth().cloned()
     }
 
     async fn connect(mut self, target: Uri) -> Result<TokioIo<Socket>, BoxError> {
+        if let Some(filter) = &self.filter {
+            return Ok(Socket::wrap(self.connect_public(filter, &target).await?, false));
+        }
         let Some(proxy) = self.proxy_for(&target) else {
             return Ok(Socket::wrap(self.tcp.call(target).await?, false));
         };
@@ -80,13 +92,43 @@ impl Connector {
         let stream = if ends_at_proxy {
             self.tcp.call(proxy.uri().clone()).await.map_err(BoxError::from)
         } else {
-            let mut tunnel = Tunnel::new(proxy.uri().clone(), self.tcp);
-            if let Some(credential) = proxy.basic_auth() {
-                tunnel = tunnel.with_auth(credential.clone());
-            }
-            tunnel.call(target).await.map_err(BoxError::from)
+            self.tunnel(&proxy, target).await
         };
         Ok(Socket::wrap(stream.map_err(ProxyError)?, ends_at_proxy))
+    }
+
+    /// Resolves the host once, and connects only to the addresses that the filter has admitted.
+    async fn connect_public(
+        &self,
+        filter: &PublicFilter,
+        target: &Uri,
+    ) -> Result<TokioIo<TcpStream>, BoxError> {
+        let host = target.host().unwrap_or_default();
+        let default_port = if target.scheme() == Some(&Scheme::HTTPS) { 443 } else { 80 };
+        let found = dial::resolve(host, target.port_u16().unwrap_or(default_port)).await?;
+        let addresses = filter.admit(host, found).await?;
+
+        let Some(proxy) = self.proxy_for(target) else {
+            return Ok(TokioIo::new(dial::connect(addresses, CONNECT_TIMEOUT).await?));
+        };
+
+        // The proxy would resolve a name again, so even plain HTTP gets a tunnel to an address.
+        let mut result = Err("the host has no address".into());
+        for address in addresses {
+            result = self.tunnel(&proxy, address.to_string().parse()?).await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        Ok(result.map_err(ProxyError)?)
+    }
+
+    async fn tunnel(&self, proxy: &Intercept, target: Uri) -> Result<TokioIo<TcpStream>, BoxError> {
+        let mut tunnel = Tunnel::new(proxy.uri().clone(), self.tcp.clone());
+        if let Some(credential) = proxy.basic_auth() {
+            tunnel = tunnel.with_auth(credential.clone());
+        }
+        Ok(tunnel.call(target).await?)
     }
 }
 

@@ -15,6 +15,10 @@ fn request(method: &str, url: &str) -> EgressRequest {
     EgressRequest::new(method.to_owned(), url.to_owned(), headers, Bytes::new())
 }
 
+fn allowing(rule: &str) -> Allowlist {
+    Allowlist::new(&[rule.to_owned()])
+}
+
 struct Server {
     listener: TcpListener,
     host: String,
@@ -31,7 +35,7 @@ impl Server {
     }
 
     async fn send(&self, request: EgressRequest) -> Result<EgressResponse, EgressError> {
-        HttpEgress::new(None).send(std::slice::from_ref(&self.host), request).await
+        HttpEgress::new(None).send(&allowing(&self.host), request).await
     }
 
     /// Returns the next connection, and the head of its request.
@@ -157,18 +161,19 @@ async fn response_that_precedes_a_failed_write_is_delivered() {
 #[tokio::test]
 async fn idle_connection_is_closed_and_plain_http_loads_no_certificates() {
     let server = Server::start().await;
-    let egress = HttpEgress::with_idle_timeout(None, Duration::from_millis(50));
+    let named = Pool::new(Connector::new(None, None), Duration::from_millis(50));
+    let egress = HttpEgress { named, ..HttpEgress::new(None) };
     let serving = tokio::time::timeout(Duration::from_secs(60), async {
         let (mut stream, _head) = server.accept().await;
         stream.write_all(EMPTY).await.unwrap();
         stream.read_to_end(&mut Vec::new()).await.expect("the client closes the connection");
     });
 
-    let hosts = [server.host.clone()];
+    let hosts = allowing(&server.host);
     let (response, closed) = tokio::join!(egress.send(&hosts, server.request("GET")), serving);
     assert_eq!(response.unwrap().status, 200);
     closed.expect("the idle timeout applies");
-    assert!(egress.tls.get().is_none());
+    assert!(egress.named.tls.get().is_none());
 }
 
 #[tokio::test]
@@ -200,7 +205,7 @@ async fn closed_port_refuses() {
     let host = bound.local_addr().unwrap().to_string();
 
     let get = request("GET", &format!("http://{host}/"));
-    let error = HttpEgress::new(None).send(&[host], get).await.err().unwrap();
+    let error = HttpEgress::new(None).send(&allowing(&host), get).await.err().unwrap();
     assert_eq!(error.kind, Kind::Refused);
 }
 
@@ -237,7 +242,7 @@ async fn timeout_is_the_agents_own_and_in_doubt_once_the_request_is_sent() {
 async fn shake_hands(stream: TcpStream) {
     let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let key = own.signing_key.serialize_der().try_into().unwrap();
-    let config = rustls::ServerConfig::builder_with_provider(Arc::new(default_provider()))
+    let config = rustls::ServerConfig::builder_with_provider(Arc::clone(&tls::PROVIDER))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
@@ -261,7 +266,7 @@ async fn untrusted_certificate_is_named() {
 async fn proxy_gets_only_allowed_requests() {
     let proxy = Server::start().await;
     let target = Server::start().await;
-    let hosts = [target.host.clone()];
+    let hosts = allowing(&target.host);
     let url = format!("http://ann:secret@{}", proxy.host);
     let egress = HttpEgress::new(Some(Proxy::new(&url, &[]).unwrap()));
     let credential = "proxy-authorization: Basic YW5uOnNlY3JldA==";
@@ -297,9 +302,55 @@ async fn proxy_gets_only_allowed_requests() {
 }
 
 #[tokio::test]
+async fn public_refuses_loopback_in_every_spelling() {
+    let server = Server::start().await;
+    let port = server.listener.local_addr().unwrap().port();
+    let proxy = Proxy::new(&format!("http://{}", server.host), &[]).unwrap();
+    let hosts = ["127.0.0.1", "localhost", "127.1", "2130706433", "0x7f.1", "[::ffff:127.0.0.1]"];
+    // TLS has no name for the odd spellings, so it refuses them even earlier.
+    let secure = [("https", "127.0.0.1"), ("https", "localhost")];
+
+    for egress in [HttpEgress::new(None), HttpEgress::new(Some(proxy))] {
+        for (scheme, host) in hosts.map(|host| ("http", host)).into_iter().chain(secure) {
+            let get = request("GET", &format!("{scheme}://{host}:{port}/"));
+            let public = allowing("public");
+            let error = tokio::select! {
+                response = egress.send(&public, get) => response.err().unwrap(),
+                _connection = server.listener.accept() => panic!("{scheme}://{host} was reached"),
+            };
+
+            assert_eq!(error.kind, Kind::Denied, "{error:?}");
+            assert!(error.reason.contains(&format!("`--http {host}:{port}`")), "{error:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn public_does_not_reuse_the_connection_of_a_named_host() {
+    let server = Server::start().await;
+    let egress = HttpEgress::new(None);
+    let named = allowing(&server.host);
+    let (response, mut kept) = tokio::join!(egress.send(&named, server.request("GET")), async {
+        let (mut stream, _head) = server.accept().await;
+        stream.write_all(EMPTY).await.unwrap();
+        stream
+    });
+    body_of(response).await.unwrap();
+
+    let on_public_node = named.within(Some(["public".to_owned()].into()));
+    for (allowlist, advice) in [(allowing("public"), "--http"), (on_public_node, "[plugins]")] {
+        let error = tokio::select! {
+            response = egress.send(&allowlist, server.request("GET")) => response.err().unwrap(),
+            _byte = kept.read_u8() => panic!("the connection was reused"),
+        };
+        assert!(error.kind == Kind::Denied && error.reason.contains(advice), "{error:?}");
+    }
+}
+
+#[tokio::test]
 async fn open_responses_count_against_the_descriptors() {
     let server = Server::start().await;
-    let hosts = [server.host.clone()];
+    let hosts = allowing(&server.host);
     let egress = HttpEgress::new(None);
     egress.descriptors.set(Arc::new(Semaphore::new(1))).unwrap();
 
