@@ -66,6 +66,7 @@ impl Quorate {
             plugin: plugin.to_owned(),
             slots,
             http: Vec::new(),
+            tcp: Vec::new(),
             swarms: Vec::new(),
         };
         let agents = (0..NODES).map(|node| plugins.iter().map(|one| agent(one, node)).collect());

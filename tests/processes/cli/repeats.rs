@@ -22,6 +22,16 @@ fn second_deploy_keeps_what_it_does_not_name() {
     assert!(!changed.err.contains("replicas:"), "{changed:?}");
     deploy("").says("already has this plugin and these settings");
 
+    let widened = deploy("--http public --tcp DB.test:1 --tcp db.test:2");
+    let spec = &widened.says("changes http: example.org -> public").json()["spec"];
+    assert_eq!(
+        [&spec["http"], &spec["http_public"], &spec["tcp"]],
+        [&json!([]), &json!(true), &json!(["db.test:1", "db.test:2"])]
+    );
+    let spec = &deploy("--http example.org --unset tcp=db.test:1").json()["spec"];
+    assert_eq!([&spec["http_public"], &spec["tcp"]], [&Value::Null, &json!(["db.test:2"])]);
+    shell.run("quorate agent deploy dev-echo --tcp db.test").is(2).says("HOST:PORT");
+
     let narrowed = deploy("--grant log --unset http --unset env=A --unset secret --unset fresh");
     let spec = &narrowed.json()["spec"];
     assert_eq!(

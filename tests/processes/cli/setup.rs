@@ -94,7 +94,7 @@ async fn set_up_everything(env: &TestCluster, dir: &Path) {
              --weight 4 --label a.b=c --passthrough -c site --grant log,http,files --env A=\"1' \
              --http site.invalid --secret KEY --arg --x --mount {at}/assets:/data --tmp-size 1MB \
              --mount {at}/db:/db:rw --memory 96MiB --success-status 3 --stream-output --swarm s \
-             --fresh --standby-for main"
+             --fresh --standby-for main --http public --tcp db.invalid:5432"
         ),
         r#"policy apply peak-ewma --config {"choices":3} --for-namespace shop -c site --on-error reject --rollback-if refused>5%"#,
         "policy apply fixed-retry --slot failure",

@@ -91,6 +91,7 @@ pub(crate) fn agent(name: &str, plugin: &str, slots: u32) -> LocalAgent {
         plugin: plugin.to_owned(),
         slots,
         http: Vec::new(),
+        tcp: Vec::new(),
         swarms: Vec::new(),
     }
 }

@@ -1,7 +1,7 @@
 //! The subcommands of `quorate agent` that manage deployments, upgrade plugins and read logs.
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum, value_parser};
-use quorate_node::Grant;
+use quorate_node::{Grant, TcpRule};
 use quorate_types::TaskId;
 use quorate_types::deployment::REPLICAS_MAX;
 
@@ -115,10 +115,14 @@ pub(crate) struct DeployArgs {
     /// Let the component import no host interface.
     #[arg(long, conflicts_with = "grants")]
     pub(crate) no_grants: bool,
-    /// Host to which the replicas may send HTTP requests. A node's config must allow it too.
-    /// Repeatable.
+    /// Host to which the replicas may send HTTP requests, or `public` for every host with a public
+    /// address. A node's config must allow it too. Repeatable.
     #[arg(long, value_name = "HOST")]
     pub(crate) http: Vec<Pattern>,
+    /// Host and port to which the replicas may open TCP connections. A node's config must allow
+    /// them too. Repeatable.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) tcp: Vec<TcpRule>,
     /// Environment variable of the replicas, which every reader of the deployment sees. Repeatable.
     #[arg(short, long, value_name = "NAME=VALUE")]
     pub(crate) env: Vec<Setting>,
@@ -163,6 +167,7 @@ pub(crate) enum DeployFlag {
     Capability,
     Grant,
     Http,
+    Tcp,
     Env,
     Secret,
     Arg,
@@ -185,7 +190,7 @@ pub(crate) struct Unset {
 
 impl Unset {
     fn parse(text: &str) -> Result<Self, String> {
-        use DeployFlag::{Env, Http, Label, Mount, On, Secret, Swarm};
+        use DeployFlag::{Env, Http, Label, Mount, On, Secret, Swarm, Tcp};
 
         let (name, entry) = text.split_once('=').map_or((text, None), |(a, b)| (a, Some(b)));
         let flag = DeployFlag::from_str(name, true).map_err(|_unknown| {
@@ -194,7 +199,7 @@ impl Unset {
             format!("expected one of {}", names.join(", "))
         })?;
 
-        let has_entries = matches!(flag, On | Label | Env | Secret | Mount | Swarm | Http);
+        let has_entries = matches!(flag, On | Label | Env | Secret | Mount | Swarm | Http | Tcp);
         if entry.is_some() && !has_entries {
             return Err(format!("--{name} is set as a whole; pass it with the values to keep"));
         }

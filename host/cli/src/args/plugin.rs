@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueHint};
-use quorate_node::Grant;
+use quorate_node::{Grant, TcpRule};
 use quorate_registry::Registry;
 use quorate_types::plugin::{PublisherKey, Version};
 
@@ -138,6 +138,9 @@ pub(crate) struct InterpretArgs {
     /// Host to which the interpreter may send HTTP requests. Repeatable.
     #[arg(long, value_name = "HOST")]
     pub(crate) http: Vec<Pattern>,
+    /// Host and port to which the interpreter may open TCP connections. Repeatable.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) tcp: Vec<TcpRule>,
 }
 
 #[derive(Debug, Args)]
@@ -168,12 +171,16 @@ pub(crate) struct RunArgs {
     pub(crate) env: Vec<Setting>,
     #[command(flatten)]
     pub(crate) instance: InstanceArgs,
-    /// Host to which the agent may send HTTP requests. Repeatable.
+    /// Host to which the agent may send HTTP requests, or `public` for every host with a public
+    /// address. Repeatable.
     #[arg(long, value_name = "HOST")]
     pub(crate) http: Vec<Pattern>,
     /// Forward proxy for those requests.
     #[arg(long, value_name = "URL")]
     pub(crate) http_proxy: Option<Sensitive>,
+    /// Host and port to which the agent may open TCP connections. Repeatable.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) tcp: Vec<TcpRule>,
     /// Host interface that the agent may use. Repeatable. Defaults to all.
     #[arg(long = "grant", value_name = "NAME", value_delimiter = ',')]
     #[arg(value_parser = value::one_of(grants()))]

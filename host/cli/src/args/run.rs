@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use quorate_node::TcpRule;
 use quorate_types::quorum::check_voters;
 
 use super::strings::{Pattern, Text};
@@ -97,9 +98,13 @@ pub(crate) struct DevArgs {
     /// Plugin directory to build, deploy and reload whenever a source changes. Repeatable.
     #[arg(long = "plugin", value_name = "DIR")]
     pub(crate) plugins: Vec<PathBuf>,
-    /// Host to which deployed agents and those from --plugin may send HTTP requests. Repeatable.
+    /// Host to which deployed agents and those from --plugin may send HTTP requests, or `public`
+    /// for every host with a public address. Repeatable.
     #[arg(long = "http", value_name = "HOST")]
     pub(crate) http: Vec<Pattern>,
+    /// Host and port to which those agents may open TCP connections. Repeatable.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) tcp: Vec<TcpRule>,
 }
 
 #[derive(Debug, Args)]

@@ -151,6 +151,11 @@ pub(crate) fn to_strings<T: AsRef<str>>(values: &[T]) -> Vec<String> {
     values.iter().map(|value| value.as_ref().to_owned()).collect()
 }
 
+/// The values of `--tcp`, as deployments and config files hold them.
+pub(crate) fn tcp_strings(rules: &[quorate_node::TcpRule]) -> Vec<String> {
+    rules.iter().map(ToString::to_string).collect()
+}
+
 /// Syntax of a shell or another tool, which here becomes part of the text.
 #[derive(Clone, Copy)]
 enum Mistake {

@@ -47,8 +47,12 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// The reason why a node of a local cluster stops. All its peers stop too, so it does not drain.
 const PARENT_EXITED: &str = "parent process exited";
 /// The tables and keys that the environment may set for all nodes of a local cluster alike.
-const COMMON_SETTINGS: [(&str, &str); 3] =
-    [("api", "allowed_origins"), ("plugins", "cache_dir"), ("plugins", "http_any_host")];
+const COMMON_SETTINGS: [(&str, &str); 4] = [
+    ("api", "allowed_origins"),
+    ("plugins", "cache_dir"),
+    ("plugins", "http_any_host"),
+    ("plugins", "tcp_any_host"),
+];
 
 /// A node's id and URL, printed once it accepts requests or its config has passed the check.
 #[derive(Serialize)]

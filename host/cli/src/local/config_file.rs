@@ -4,8 +4,9 @@ use std::fs;
 use std::io::Write as _;
 use std::path::Path;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use quorate_node::CompileCache;
+use quorate_node::config::PluginsSection;
 
 use super::{LocalAgent, LocalClusterSpec, MemberPlan, council};
 
@@ -44,11 +45,41 @@ pub(super) fn config_text(
     text
 }
 
-fn agent_section(LocalAgent { name, plugin, slots, http, swarms }: &LocalAgent) -> String {
+fn agent_section(LocalAgent { name, plugin, slots, http, tcp, swarms }: &LocalAgent) -> String {
+    // The tests of upgrades start release 0.1.0 with these files, which does not know the key.
+    let tcp = if tcp.is_empty() { String::new() } else { format!("tcp = {tcp:?}\n") };
     format!(
         "[[agent]]\nname = \"{name}\"\nplugin = \"{plugin}\"\nslots = {slots}\nhttp = {http:?}\n\
-         swarms = {swarms:?}\n\n"
+         {tcp}swarms = {swarms:?}\n\n"
     )
+}
+
+/// Writes a list of hosts under `[plugins]`. A list that exists may have been edited, so it is
+/// kept, but it must have these hosts.
+pub(super) fn allow(
+    file: &Path,
+    key: &str,
+    list: fn(PluginsSection) -> Vec<String>,
+    hosts: &[String],
+) -> anyhow::Result<()> {
+    if hosts.is_empty() {
+        return Ok(());
+    }
+    let allowed = list(quorate_node::NodeConfig::read(file)?.plugins);
+    let Some(host) = hosts.iter().find(|host| !allowed.contains(host)) else { return Ok(()) };
+
+    let text = fs::read_to_string(file)?;
+    let tables: toml::Table = text.parse()?;
+    let has_list = tables.get("plugins").is_some_and(|plugins| plugins.get(key).is_some());
+    ensure!(
+        !has_list && text.contains("[plugins]\n"),
+        "deployed agents have no {} access to {host}; add it to `{key}` under [plugins] in {}",
+        key.to_uppercase(),
+        file.display()
+    );
+
+    let table = format!("[plugins]\n{key} = {hosts:?}\n");
+    Ok(fs::write(file, text.replacen("[plugins]\n", &table, 1))?)
 }
 
 /// Points a node at a shared compile cache, unless its config file names a cache already.
@@ -88,7 +119,6 @@ pub(super) fn add_agents(file: &Path, agents: &[LocalAgent]) -> anyhow::Result<(
             more += &agent_section(agent);
             continue;
         };
-        let denied = agent.http.iter().find(|host| !entry.http.contains(host));
         ensure!(
             entry.plugin == agent.plugin,
             "agent `{}` uses plugin {} in {}, not {}; change its `plugin` there",
@@ -97,13 +127,19 @@ pub(super) fn add_agents(file: &Path, agents: &[LocalAgent]) -> anyhow::Result<(
             file.display(),
             agent.plugin
         );
-        ensure!(
-            denied.is_none(),
-            "agent `{}` has no HTTP access to {}; add the host to its `http` list in {}",
-            agent.name,
-            denied.map_or("", String::as_str),
-            file.display()
-        );
+
+        for (key, wanted, allowed) in
+            [("http", &agent.http, &entry.http), ("tcp", &agent.tcp, &entry.tcp)]
+        {
+            if let Some(host) = wanted.iter().find(|host| !allowed.contains(host)) {
+                bail!(
+                    "agent `{}` has no {} access to {host}; add the host to its `{key}` list in {}",
+                    agent.name,
+                    key.to_uppercase(),
+                    file.display()
+                );
+            }
+        }
     }
     if !more.is_empty() {
         let mut open = fs::OpenOptions::new().append(true).open(file)?;

@@ -42,6 +42,8 @@ pub struct LocalAgent {
     pub slots: u32,
     /// Hosts to which the agent may send HTTP requests.
     pub http: Vec<String>,
+    /// Hosts and ports to which the agent may open TCP connections.
+    pub tcp: Vec<String>,
     /// The swarms that the agent joins.
     pub swarms: Vec<String>,
 }
@@ -131,21 +133,15 @@ impl LocalCluster {
 
     /// Lets deployed agents on every node send HTTP requests to these hosts, from the next start.
     pub fn allow_http(&self, hosts: &[String]) -> anyhow::Result<()> {
-        for NodeProcess { file, .. } in self.nodes.iter().filter(|_node| !hosts.is_empty()) {
-            let allowed = quorate_node::NodeConfig::read(file)?.plugins.http;
-            let Some(host) = hosts.iter().find(|host| !allowed.contains(host)) else { continue };
-            let text = fs::read_to_string(file)?;
-            ensure!(
-                allowed.is_empty() && text.contains("[plugins]\nunsigned"),
-                "deployed agents have no HTTP access to {host}; add it to `http` under [plugins] in {}",
-                file.display()
-            );
-            fs::write(
-                file,
-                text.replace("[plugins]\n", &format!("[plugins]\nhttp = {hosts:?}\n")),
-            )?;
-        }
-        Ok(())
+        let allow =
+            |node: &NodeProcess| config_file::allow(&node.file, "http", |it| it.http, hosts);
+        self.nodes.iter().try_for_each(allow)
+    }
+
+    /// Lets deployed agents on every node connect to these hosts and ports, from the next start.
+    pub fn allow_tcp(&self, hosts: &[String]) -> anyhow::Result<()> {
+        let allow = |node: &NodeProcess| config_file::allow(&node.file, "tcp", |it| it.tcp, hosts);
+        self.nodes.iter().try_for_each(allow)
     }
 
     /// Gives the nodes one compile cache from the next start, so that each component is compiled once.
@@ -431,6 +427,7 @@ mod tests {
             plugin: "code-indexer".to_owned(),
             slots: 4,
             http: http.iter().map(|host| (*host).to_owned()).collect(),
+            tcp: Vec::new(),
             swarms: Vec::new(),
         };
         let mut agents = vec![agent("first", &[])];
@@ -471,6 +468,11 @@ mod tests {
         allow("a.test").and_then(|()| allow("a.test")).expect("written once");
         assert_eq!(quorate_node::NodeConfig::read(&file).expect("valid").plugins.http, ["a.test"]);
         assert!(allow("b.test").is_err_and(|error| error.to_string().contains("under [plugins]")));
+        cluster.allow_tcp(&["db.test:1".to_owned()]).expect("written beside `http`");
+        assert_eq!(
+            quorate_node::NodeConfig::read(&file).expect("valid").plugins.tcp,
+            ["db.test:1"]
+        );
         let error = create(1, &["example.net"]).expect_err("the host is not allowed").to_string();
         assert!(error.contains("`mine` has no HTTP access to example.net"), "{error}");
         let error = create(3, &[]).expect_err("the node count differs").to_string();

@@ -49,6 +49,7 @@ struct Request<'a> {
     cwd: PathBuf,
     variables: &'a BTreeMap<String, String>,
     http: &'a [String],
+    tcp: &'a [String],
     #[serde(skip_serializing_if = "Option::is_none")]
     componentize: Option<Componentize>,
 }
@@ -81,6 +82,7 @@ pub(crate) struct Worker {
     env: BTreeMap<String, String>,
     /// The hosts that it may reach meanwhile.
     http: Vec<String>,
+    tcp: Vec<String>,
     inputs: BTreeSet<PathBuf>,
 }
 
@@ -89,8 +91,14 @@ impl Worker {
     pub(crate) fn new(entry: &Path, name: Option<&str>) -> Self {
         let stem = entry.file_stem().unwrap_or_default().to_string_lossy();
         let name = name.map_or_else(|| stem.into_owned(), str::to_owned);
-        let inputs = BTreeSet::from([entry.to_owned()]);
-        Self { entry: entry.to_owned(), name, env: BTreeMap::new(), http: Vec::new(), inputs }
+        Self {
+            entry: entry.to_owned(),
+            name,
+            env: BTreeMap::new(),
+            http: Vec::new(),
+            tcp: Vec::new(),
+            inputs: BTreeSet::from([entry.to_owned()]),
+        }
     }
 
     /// Code often reads a key as it loads, so a secret that is not set here gets a placeholder.
@@ -98,7 +106,8 @@ impl Worker {
         let unset = spec.secrets.iter().filter(|name| env::var_os(name).is_none());
         self.env.extend(unset.map(|name| (name.clone(), "placeholder".to_owned())));
         self.env.extend(spec.env.clone());
-        self.http.clone_from(&spec.http);
+        self.http = spec.http_rules();
+        self.tcp.clone_from(&spec.tcp);
         self
     }
 
@@ -157,6 +166,7 @@ impl Worker {
             cwd: env::current_dir().context("cannot locate the working directory")?,
             variables: &self.env,
             http: &self.http,
+            tcp: &self.tcp,
             componentize,
         };
         write(&out.join("request.json"), serde_json::to_vec(&request)?)?;

@@ -58,13 +58,14 @@ class Helper(unittest.TestCase):
         with LocalCluster(BINARY, timeout=WAIT) as cluster:
             client = cluster.client(timeout=WAIT)
             settings = {"env": {"A": "b=c"}, "secrets": {"KEY": "k"}, "http": ["127.0.0.1:9"]}
+            settings["tcp"] = ["db.test:1"]
             cluster.deploy("dev-echo", name="parrot", flags=["-c", "parrot"], **settings)
             self.assertEqual(client.call("parrot", "a").text, "a")
 
             spec = client.request("GET", "/v1/deployments/parrot")["spec"]
             self.assertEqual(
-                [spec["env"], spec["secrets"], spec["http"]],
-                [{"A": "b=c"}, ["KEY"], ["127.0.0.1:9"]],
+                [spec["env"], spec["secrets"], spec["http"], spec["tcp"]],
+                [{"A": "b=c"}, ["KEY"], ["127.0.0.1:9"], ["db.test:1"]],
             )
 
             self.assertRaisesRegex(QuorateError, "absent.py", cluster.deploy, "absent.py")

@@ -49,6 +49,8 @@ export interface DeployOptions {
   secrets?: Record<string, string>;
   /** The hosts that the worker may reach, such as a mock server's `127.0.0.1:8123`. */
   http?: string[];
+  /** The hosts and ports that the worker may connect to, such as `localhost:5432`. */
+  tcp?: string[];
   /** Further arguments of `quorate agent deploy`. */
   flags?: string[];
   /** The time that the deploy gets. The default is 15 minutes. */
@@ -128,12 +130,14 @@ export class LocalCluster {
    * and all its settings.
    */
   async deploy(source: string | URL, options: DeployOptions = {}): Promise<void> {
-    const { name, namespace = "default", env, secrets, http, flags, timeoutMs, ...rest } = options;
+    const { name, namespace = "default", timeoutMs, ...settings } = options;
+    const { env, secrets, http, tcp, flags, ...rest } = settings;
     noOtherOptions("deploy", rest);
     const limitMs = timeLimit("timeoutMs", timeoutMs) ?? DEPLOY_TIMEOUT_MS;
 
     const args = ["agent", "deploy", "--replace", ...strings("flags", flags)];
     args.push(...strings("http", http).map((host) => `--http=${host}`));
+    args.push(...strings("tcp", tcp).map((host) => `--tcp=${host}`));
     args.push(...Object.entries(env ?? {}).map(([key, value]) => `--env=${key}=${value}`));
     if (name !== undefined) args.push(`--name=${name}`);
 
@@ -304,7 +308,11 @@ class GuardedProcess {
       ...Object.fromEntries(Object.entries(process.env).filter(isInherited)),
       QUORATE_CONTEXT: join(home, "context.json"),
     };
-    const env = { ...this.env, QUORATE_PLUGINS_HTTP_ANY_HOST: "true" };
+    const env = {
+      ...this.env,
+      QUORATE_PLUGINS_HTTP_ANY_HOST: "true",
+      QUORATE_PLUGINS_TCP_ANY_HOST: "true",
+    };
     const dev = [binary, "dev", "--nodes", "1", "--data", join(home, "data"), "--output", "json"];
     const child = spawn("/bin/sh", ["-c", GUARD, home, ...dev], { env, detached: true });
     this.#child = child;

@@ -252,12 +252,20 @@ pub struct DiscoverySection {
 #[serde(default)]
 pub struct PluginsSection {
     /// The hosts to which [deployed agents](docs/guides/agents.md) may send HTTP requests, written
-    /// as under `[[agent]]`. The node refuses a deployment that names another host.
+    /// as under `[[agent]]`. The node refuses a deployment that names another host. With
+    /// `public`, a deployment may name any host, and reaches it at a public address.
     #[serde(deserialize_with = "values::list")]
     pub http: Vec<String>,
     /// Whether a deployment may name hosts that are not in `http`. It still reaches only those that
     /// it names. This is meant for tests, whose mock servers start after the node.
     pub http_any_host: bool,
+    /// The hosts to which deployed agents may open TCP connections, written as under `[[agent]]`.
+    /// The node refuses a deployment that names another host or port.
+    #[serde(deserialize_with = "values::tcp_rules")]
+    pub tcp: Vec<String>,
+    /// Whether a deployment may name hosts that are not in `tcp`. It still reaches only those that
+    /// it names. This is meant for tests.
+    pub tcp_any_host: bool,
     /// A forward proxy for all agents' HTTP requests, as `http://[USER:PASSWORD@]HOST:PORT`. HTTPS
     /// is tunnelled, and the allowlists still apply. Variables such as `HTTPS_PROXY` are ignored.
     pub http_proxy: Option<String>,
@@ -290,6 +298,8 @@ impl Default for PluginsSection {
         Self {
             http: Vec::new(),
             http_any_host: false,
+            tcp: Vec::new(),
+            tcp_any_host: false,
             http_proxy: None,
             no_proxy: Vec::new(),
             unsigned: false,

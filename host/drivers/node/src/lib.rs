@@ -55,12 +55,12 @@ pub use node::{Node, builtin_balancers, builtin_policies};
 pub use plugins::local_run::LocalMachine;
 pub use plugins::preflight;
 pub use plugins::trust::{builtin_plugins, program_name};
-pub use quorate_http_egress::{HttpEgress, Proxy};
+pub use quorate_http_egress::{Allowlist, HttpEgress, Proxy, TcpConnections, TcpRule};
 pub use quorate_runtime::AdmissionError;
 pub use quorate_storage::BackupError;
 pub use quorate_wasm::{
-    Class, CompileCache, CompilerCommand, ComponentInfo, Grant, Grants, PolicyHost, PolicyLimits,
-    WitWorld, Work, WorkKind,
+    Class, CompileCache, CompilerCommand, ComponentInfo, Evaluator, Grant, Grants, PolicyHost,
+    PolicyLimits, WitWorld, Work, WorkKind,
     builtin::{self, World, testing},
     componentize, conformance, declare_load_only, default_on_error,
     files::{archive, packages},

@@ -60,7 +60,10 @@ fn start_span(tracer: &Arc<dyn Tracer>, order: &WorkOrder) -> Option<ActiveSpan>
     let span = Span::new((order.trace, tracer.new_id()), Some(parent), kind, "agent run")
         .text("quorate.capability", &order.capability)
         .number("quorate.attempt", order.attempt);
-    Some(ActiveSpan::start(tracer, span))
+    let span = ActiveSpan::start(tracer, span);
+
+    // A task that suspends or reports its own end is dropped too. The attempt's span has the outcome.
+    Some(if order.task.is_some() { span.ending_on_drop() } else { span })
 }
 
 fn forged(output: Payload) -> Payload {

@@ -23,7 +23,7 @@ use serde_json::json;
 use super::redeploy::Request;
 use super::{check_is_agent, declared_name, instance, not_a_component};
 use crate::args::deploy::{DeployArgs, DeploymentCommand, ScaleArgs};
-use crate::args::strings::{Label, Setting, to_strings};
+use crate::args::strings::{Label, Setting, tcp_strings, to_strings};
 use crate::args::value::Choice;
 use crate::commands::wait_hint::with_hint;
 use crate::commands::{Session, consistency, or_dash, prior_state};
@@ -307,7 +307,8 @@ fn spec_of(args: &DeployArgs) -> anyhow::Result<DeploymentSpec> {
     spec.capabilities =
         (!args.capabilities.is_empty()).then(|| to_strings(&args.capabilities).into());
     spec.grants = (args.no_grants || !args.grants.is_empty()).then_some(grants);
-    spec.http = to_strings(&args.http);
+    spec.set_http_rules(to_strings(&args.http));
+    spec.tcp = tcp_strings(&args.tcp);
     spec.standby_for = args.standby_for.as_deref().map(str::to_owned);
     spec.swarms = args.swarms.iter().map(String::from).collect();
     spec.env = parse_env(&args.env).map_err(usage)?;
@@ -335,7 +336,7 @@ fn plugin_text(view: &DeploymentView) -> String {
 }
 
 /// Each setting's name, and its value if it has one.
-fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 20] {
+fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 21] {
     let list = |values: Vec<String>| (!values.is_empty()).then(|| comma_list(values));
     let pairs = |map: &BTreeMap<String, String>| {
         list(map.iter().map(|(name, value)| format!("{name}={value}")).collect())
@@ -354,7 +355,8 @@ fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 20] {
         ("on", pairs(&spec.on)),
         ("labels", pairs(&spec.labels)),
         ("capabilities", list(spec.capabilities.clone().unwrap_or_default().into())),
-        ("http", list(spec.http.clone())),
+        ("http", list(spec.http_rules())),
+        ("tcp", list(spec.tcp.clone())),
         ("env", pairs(&spec.env)),
         ("args", (!args.is_empty()).then(|| args.join(" "))),
         ("mounts", list(mounts.collect())),

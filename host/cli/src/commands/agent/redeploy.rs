@@ -96,7 +96,7 @@ impl Session<'_> {
         Ok(description_of(&self.client.get_blob(digest).await?).map(|it| it.options))
     }
 
-    async fn stored_deployment(
+    pub(super) async fn stored_deployment(
         &self,
         id: &DeploymentName,
     ) -> anyhow::Result<Option<DeploymentView>> {
@@ -149,7 +149,10 @@ impl Kept {
             DeployFlag::Mount => spec.mounts.retain(|path, _mount| stays(path)),
             DeployFlag::Secret => spec.secrets.retain(stays),
             DeployFlag::Swarm => spec.swarms.retain(stays),
-            DeployFlag::Http => spec.http.retain(stays),
+            DeployFlag::Http => {
+                spec.set_http_rules(spec.http_rules().into_iter().filter(stays).collect());
+            }
+            DeployFlag::Tcp => spec.tcp.retain(stays),
             DeployFlag::Grant => spec.grants = None,
             DeployFlag::Capability => spec.capabilities = None,
             DeployFlag::Concurrency => self.concurrency = None,
@@ -194,6 +197,10 @@ impl Kept {
         spec.capabilities = flags.capabilities.or(spec.capabilities);
         if !args.http.is_empty() {
             spec.http = flags.http;
+            spec.http_public = flags.http_public;
+        }
+        if !args.tcp.is_empty() {
+            spec.tcp = flags.tcp;
         }
         if !args.instance.args.is_empty() {
             spec.args = flags.args;

@@ -131,6 +131,7 @@ fn agent(name: String, plugin: &str) -> LocalAgent {
         plugin: plugin.to_owned(),
         slots: SLOTS,
         http: Vec::new(),
+        tcp: Vec::new(),
         swarms: Vec::new(),
     }
 }

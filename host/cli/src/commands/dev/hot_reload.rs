@@ -85,12 +85,13 @@ impl LivePlugin {
         Ok(Self { dir, project, component, digest, file, slot, fuel, applied: None, last_error })
     }
 
-    pub(crate) fn agent(&self, node: u8, http: &[String]) -> Option<LocalAgent> {
+    pub(crate) fn agent(&self, node: u8, http: &[String], tcp: &[String]) -> Option<LocalAgent> {
         (self.project.world == World::Agent).then(|| LocalAgent {
             name: format!("{}-{node}", self.project.name),
             plugin: self.file.display().to_string(),
             slots: SLOTS,
             http: http.to_vec(),
+            tcp: tcp.to_vec(),
             swarms: Vec::new(),
         })
     }

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use self::hot_reload::LivePlugin;
 use crate::args::run::DevArgs;
-use crate::args::strings::to_strings;
+use crate::args::strings::{tcp_strings, to_strings};
 use crate::context::{self, Context};
 use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
@@ -57,8 +57,9 @@ async fn run_cluster(args: &DevArgs, launch: &Launch, output: Output) -> anyhow:
     let plugins = args.plugins.iter().map(|dir| LivePlugin::build(dir));
     let plugins: Vec<LivePlugin> = plugins.collect::<anyhow::Result<_>>()?;
     let http = &to_strings(&args.http);
+    let tcp = &tcp_strings(&args.tcp);
     let hosted = |node| {
-        let own = plugins.iter().filter_map(move |plugin| plugin.agent(node, http));
+        let own = plugins.iter().filter_map(move |plugin| plugin.agent(node, http, tcp));
         agents(node).into_iter().chain(own).collect()
     };
     let spec = LocalClusterSpec {
@@ -72,6 +73,7 @@ async fn run_cluster(args: &DevArgs, launch: &Launch, output: Output) -> anyhow:
     let mut cluster = LocalCluster::create(&spec, launch.clone())?;
     cluster.add_workers(&vec![LocalWorker::default(); args.workers.into()])?;
     cluster.allow_http(http)?;
+    cluster.allow_tcp(tcp)?;
     cluster.share_compile_cache()?;
     cluster.start()?;
     let ready = tokio::select! {
@@ -247,6 +249,7 @@ fn agents(node: u8) -> Vec<LocalAgent> {
             plugin: plugin.to_owned(),
             slots: 4,
             http: Vec::new(),
+            tcp: Vec::new(),
             swarms: Vec::new(),
         })
         .into()

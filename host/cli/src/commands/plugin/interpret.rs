@@ -2,11 +2,11 @@
 
 use anyhow::Context as _;
 use quorate_node::conformance::{SharedFolder, run_interpreter};
-use quorate_node::{HttpEgress, LocalMachine};
+use quorate_node::{Allowlist, HttpEgress, LocalMachine, TcpConnections};
 
 use crate::args::instance::MountArg;
 use crate::args::plugin::InterpretArgs;
-use crate::args::strings::to_strings;
+use crate::args::strings::{tcp_strings, to_strings};
 use crate::exit::{Exit, fatal};
 use crate::output::notice;
 use crate::plugin::compile_cache;
@@ -20,8 +20,9 @@ pub(super) fn run(args: &InterpretArgs) -> anyhow::Result<()> {
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let machine = LocalMachine {
         variables: variables.collect(),
-        hosts: to_strings(&args.http).into(),
+        hosts: Allowlist::new(&to_strings(&args.http)),
         http: HttpEgress::new(None).into(),
+        tcp: TcpConnections::default().restricted_to(&tcp_strings(&args.tcp)),
         log: |_level, text| notice(text),
     };
 

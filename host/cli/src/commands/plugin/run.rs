@@ -5,14 +5,17 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use parking_lot::Mutex;
 use quorate_node::conformance::{LocalRun, run_agent};
-use quorate_node::{Grants, HttpEgress, LocalMachine, Proxy, Work, WorkKind, program_name};
+use quorate_node::{
+    Allowlist, Grants, HttpEgress, LocalMachine, Proxy, TcpConnections, Work, WorkKind,
+    program_name,
+};
 use quorate_types::deployment::DeploymentSpec;
 use quorate_types::secret::check_variables;
 use quorate_types::{Payload, TraceId};
 use serde_json::json;
 
 use crate::args::plugin::RunArgs;
-use crate::args::strings::to_strings;
+use crate::args::strings::{tcp_strings, to_strings};
 use crate::commands::agent::deploy::parse_env;
 use crate::commands::agent::{check_is_agent, instance};
 use crate::commands::content;
@@ -44,8 +47,9 @@ pub(super) fn run(args: &RunArgs, output: Output) -> anyhow::Result<()> {
     let proxy = proxy.map_err(|error| usage(format!("--http-proxy: {error}")))?;
     let machine = LocalMachine {
         variables: env.into_iter().collect(),
-        hosts: to_strings(&args.http).into(),
+        hosts: Allowlist::new(&to_strings(&args.http)),
         http: HttpEgress::new(proxy).into(),
+        tcp: TcpConnections::default().restricted_to(&tcp_strings(&args.tcp)),
         log: |level, text| notice(&format!("{level}: {text}")),
     };
     let grants =

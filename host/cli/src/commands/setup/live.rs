@@ -109,7 +109,10 @@ impl Live {
             }
 
             if !is_removed {
-                self.insert(Definition::Deployment(id, view.digest, Box::new(view.spec)));
+                // A stored host named `public` gets the spelling that a file has for it.
+                let mut spec = view.spec;
+                spec.set_http_rules(spec.http_rules());
+                self.insert(Definition::Deployment(id, view.digest, Box::new(spec)));
             }
         }
 

@@ -133,19 +133,22 @@ class LocalCluster:
         env: Mapping[str, str] | None = None,
         secrets: Mapping[str, str] | None = None,
         http: Iterable[str] = (),
+        tcp: Iterable[str] = (),
         flags: Iterable[str] = (),
         timeout: Duration = "15m",
     ) -> None:
         """Runs a worker's source file in the sandbox, and returns once the worker serves.
 
         `env` and `secrets` map the worker's variables to their values. `http` lists the hosts that
-        it may reach, such as a mock server's `127.0.0.1:8123`. `flags` are further arguments of
-        `quorate agent deploy`, whose message is raised if it fails. Deploying a name again replaces
-        its source and all its settings.
+        it may reach, such as a mock server's `127.0.0.1:8123`, and `tcp` those that it may connect
+        to, such as `localhost:5432`. `flags` are further arguments of `quorate agent deploy`, whose
+        message is raised if it fails. Deploying a name again replaces its source and all its
+        settings.
         """
         limit = seconds("timeout", timeout)
         arguments = ["agent", "deploy", "--replace", *_strings("flags", flags)]
         arguments += [f"--http={host}" for host in _strings("http", http)]
+        arguments += [f"--tcp={host}" for host in _strings("tcp", tcp)]
         arguments += [f"--env={variable}={value}" for variable, value in (env or {}).items()]
         if name is not None:
             arguments.append(f"--name={name}")
@@ -227,6 +230,7 @@ class LocalCluster:
         env = _inherited_variables()
         env["QUORATE_CONTEXT"] = f"{home}/context.json"
         env["QUORATE_PLUGINS_HTTP_ANY_HOST"] = "true"
+        env["QUORATE_PLUGINS_TCP_ANY_HOST"] = "true"
         # The node keeps the user's compile cache, although it gets another home.
         env["XDG_CACHE_HOME"] = env.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
         env |= dict.fromkeys(["HOME", "XDG_STATE_HOME", "XDG_CONFIG_HOME"], home)

@@ -64,6 +64,7 @@ test("deploy passes its settings, and rejects with the message of the CLI", asyn
   const cluster = await LocalCluster.start(patient);
   try {
     const settings = { env: { A: "b=c" }, secrets: { KEY: "k" }, http: ["127.0.0.1:9"] };
+    settings.tcp = ["db.test:1"];
     await cluster.deploy("dev-echo", { name: "parrot", flags: ["-c", "parrot"], ...settings });
     assert.equal((await cluster.client(patient).call("parrot", "a")).text, "a");
 
@@ -71,6 +72,7 @@ test("deploy passes its settings, and rejects with the message of the CLI", asyn
     const response = await fetch(`${cluster.url}/v1/deployments/parrot`, { headers });
     const { spec } = await response.json();
     assert.deepEqual([spec.env, spec.secrets, spec.http], [settings.env, ["KEY"], settings.http]);
+    assert.deepEqual(spec.tcp, settings.tcp);
 
     await assert.rejects(cluster.deploy("absent.ts"), /absent\.ts/);
     await assert.rejects(cluster.deploy("dev-echo", { http: "a" }), /`http` must be an array/);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_kernel::{CRASH_WINDOW, CRASHES_MAX, RestartRule, Supervisor};
 use quorate_types::CapabilitySet;
+use quorate_types::deployment::is_public_rule;
 use quorate_types::http::capability_warning;
 use quorate_types::plugin::Version;
 use quorate_types::routing::check_agent_labels;
@@ -47,9 +48,14 @@ pub struct AgentSection {
     pub grants: Option<Vec<String>>,
     /// The hosts to which the agent may send HTTP requests, written as in a URL, with the port if
     /// the URL has one. `*.example.org` matches every subdomain. `https://example.org` allows only
-    /// HTTPS, for which the machine needs CA certificates.
+    /// HTTPS, for which the machine needs CA certificates. `public` allows every host that has a
+    /// [public address](docs/guides/agents.md#any-public-host).
     #[serde(default)]
     pub http: Vec<String>,
+    /// The hosts to which the agent may open [TCP connections](docs/guides/agents.md#tcp-connections),
+    /// each as `HOST:PORT`. `*.example.org:5432` matches every subdomain.
+    #[serde(default, deserialize_with = "values::tcp_rules")]
+    pub tcp: Vec<String>,
     /// Whether every call and task gets a new instance, so that no memory carries over.
     #[serde(default)]
     pub fresh: bool,
@@ -169,6 +175,15 @@ impl NodeConfig {
         let rules = self.plugins.http.iter();
         for warning in rules.filter_map(|rule| quorate_http_egress::rule_warning(rule)) {
             tracing::warn!(table = "plugins", "{warning}");
+        }
+
+        // Release 0.1.0 read this entry as the name of a host.
+        let mut rules = self.agents.iter().flat_map(|agent| &agent.http).chain(&self.plugins.http);
+        if rules.any(|rule| is_public_rule(rule)) {
+            tracing::info!(
+                "`public` in `http` allows every public host; for one host of that name, write \
+                 `http://public`"
+            );
         }
     }
 

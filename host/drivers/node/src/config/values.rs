@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 
+use quorate_http_egress::TcpRule;
 use quorate_types::address::Address;
 use quorate_types::member::{Labels, check_labels};
 use quorate_types::parse::{self, Unit};
@@ -70,6 +71,12 @@ pub(super) fn seeds<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<Address>,
 
 pub(super) fn list<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Error> {
     input.deserialize_any(List)
+}
+
+/// Reads `HOST:PORT` and `*.DOMAIN:PORT`.
+pub(super) fn tcp_rules<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Error> {
+    let rule = |text: &String| Ok(text.parse::<TcpRule>().map_err(D::Error::custom)?.to_string());
+    input.deserialize_any(List)?.iter().map(rule).collect()
 }
 
 /// Reads host names and the patterns `*` and `*.suffix`. Ports are dropped.

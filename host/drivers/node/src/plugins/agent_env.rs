@@ -1,10 +1,11 @@
-//! The host environment of agents: blobs, their own keys, calls to other agents and outbound HTTP.
+//! The host environment of agents: blobs, their own keys, calls to other agents, HTTP and TCP.
 
 mod actions;
 mod blobs;
 mod cluster;
 mod journals;
 mod locks;
+mod network;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -12,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use quorate_http_egress::{HttpEgress, Proxy};
+use quorate_http_egress::{HttpEgress, Proxy, TcpConnections};
 use quorate_types::http_egress::{
     EGRESS_BYTES_MAX, EgressError, EgressErrorKind, EgressRequest, EgressResponse, LocalApi,
 };
@@ -24,6 +25,8 @@ use quorate_types::kv::{
 use quorate_types::problem::Problem;
 use quorate_types::service::op::{self, unexpected_reply};
 use quorate_types::service::{Consistency, NodePhase, ReplyFuture};
+use quorate_types::span::Tracer;
+use quorate_types::tcp_egress::TcpEgress;
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::worker_stream::{WorkAnswer, WorkRequest};
 use quorate_types::{AgentId, Digest, Incarnation, NodeService, Payload, RequestError, TaskId};
@@ -34,6 +37,8 @@ use tokio::sync::Notify;
 use crate::plugins::variables::Variables;
 use crate::secrets::entropy;
 pub(crate) use actions::ActionLimits;
+use network::HeldTcp;
+pub(crate) use network::{AgentNetwork, NodeRules};
 
 /// Timeout of key operations, which outlasts an election. The agent's work blocks meanwhile.
 const KV_TIMEOUT_MS: u64 = 10_000;
@@ -51,13 +56,25 @@ pub(crate) struct Role {
 
 type Answer = ReplyFuture<Result<WorkAnswer, Box<Problem>>>;
 
+/// Set once the node runs. The reference is weak because the node owns the agents.
+#[derive(Default)]
+struct ServiceSlot(OnceLock<Weak<dyn NodeService>>);
+
+impl ServiceSlot {
+    fn get(&self) -> Result<Arc<dyn NodeService>, RequestError> {
+        let away = |what: &str| RequestError::Unavailable(format!("the node {what}"));
+        let service = self.0.get().ok_or_else(|| away("is starting"))?;
+        service.upgrade().ok_or_else(|| away("has stopped"))
+    }
+}
+
 pub(crate) struct SharedEnv {
-    /// Set once the node runs. The reference is weak because the node owns the agents.
-    service: OnceLock<Weak<dyn NodeService>>,
-    /// The same for the API, which refers to the node too.
+    service: Arc<ServiceSlot>,
+    /// Set and weak like the service, because the API refers to the node too.
     api: OnceLock<Weak<dyn LocalApi>>,
     request_ids: Mutex<RequestIdAllocator>,
     http: HttpEgress,
+    tcp: TcpConnections,
 }
 
 fn client() -> ClientId {
@@ -77,16 +94,21 @@ fn in_doubt(error: RequestError) -> RequestError {
 
 impl SharedEnv {
     pub(crate) fn new(proxy: Option<Proxy>) -> Self {
+        let service = Arc::<ServiceSlot>::default();
+        let slot = Arc::clone(&service);
+        let members = move || Ok(slot.get().map_err(std::io::Error::other)?.member_addresses());
+
         Self {
-            service: OnceLock::new(),
+            service,
             api: OnceLock::new(),
             request_ids: Mutex::new(RequestIdAllocator::new(client())),
-            http: HttpEgress::new(proxy),
+            http: HttpEgress::in_cluster(proxy, Box::new(members)),
+            tcp: TcpConnections::default(),
         }
     }
 
     pub(crate) fn open(&self, service: &Arc<dyn NodeService>) {
-        let is_first = self.service.set(Arc::downgrade(service)).is_ok();
+        let is_first = self.service.0.set(Arc::downgrade(service)).is_ok();
         assert!(is_first, "the service is attached only once");
     }
 
@@ -101,9 +123,7 @@ impl SharedEnv {
     }
 
     pub(super) fn service(&self) -> Result<Arc<dyn NodeService>, RequestError> {
-        let away = |what: &str| RequestError::Unavailable(format!("the node {what}"));
-        let service = self.service.get().ok_or_else(|| away("is starting"))?;
-        service.upgrade().ok_or_else(|| away("has stopped"))
+        self.service.get()
     }
 
     async fn read(&self, read: KvRead) -> Result<KvReadResult, RequestError> {
@@ -199,8 +219,7 @@ pub(crate) struct AgentEnvironment {
     pub(crate) log: crate::plugins::agent_logs::AgentLog,
     /// The name that the component declares.
     pub(crate) plugin: String,
-    /// The hosts allowed for outbound HTTP.
-    pub(crate) hosts: Arc<[String]>,
+    pub(crate) network: AgentNetwork,
     pub(crate) variables: Arc<Variables>,
     pub(crate) role: Option<Role>,
     pub(crate) action_limits: ActionLimits,
@@ -375,8 +394,15 @@ impl AgentEnv for AgentEnvironment {
         if let Some(held) = self.hold_request() {
             return held;
         }
-        let (shared_env, hosts) = (Arc::clone(&self.shared_env), Arc::clone(&self.hosts));
+        let (shared_env, hosts) = (Arc::clone(&self.shared_env), self.network.http.clone());
         Box::pin(async move { shared_env.http.send(&hosts, request).await })
+    }
+
+    fn tcp(&self) -> Option<Arc<dyn TcpEgress>> {
+        Some(match &self.on_request {
+            Some(on_request) => Arc::new(HeldTcp(Arc::clone(on_request))),
+            None => Arc::clone(&self.network.tcp),
+        })
     }
 
     fn send_api(&self, request: EgressRequest) -> ReplyFuture<Result<EgressResponse, EgressError>> {
@@ -398,6 +424,10 @@ impl AgentEnv for AgentEnvironment {
             return Box::pin(std::future::ready(Err(Box::new(error.into()))));
         };
         api.serve(&self.namespace, &self.name, request)
+    }
+
+    fn tracer(&self) -> Option<Arc<dyn Tracer>> {
+        self.shared_env.service().ok()?.tracer().cloned()
     }
 
     fn is_draining(&self) -> bool {

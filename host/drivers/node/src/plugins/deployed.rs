@@ -14,6 +14,7 @@ use quorate_types::{Digest, Index};
 use quorate_wasm::{AgentComponent, AgentFault, AgentSettings, Grants};
 use tokio::runtime::Handle;
 
+use super::agent_env::NodeRules;
 use super::component_cache::ComponentCache;
 use super::hosted_agent::{AgentServices, HostedAgent, check_passthrough, check_slots, evict_idle};
 use super::layers::{self, CheckedLayers};
@@ -33,9 +34,6 @@ struct Loaded {
 
 pub(crate) struct Deployed {
     services: AgentServices,
-    /// The hosts that this node lets deployed agents reach.
-    http: Vec<String>,
-    http_any_host: bool,
     /// The memory of all agents on this node.
     memory_bytes: u64,
     /// Their disk space.
@@ -51,8 +49,6 @@ impl Deployed {
     pub(crate) fn new(services: AgentServices, config: &PluginsSection) -> Self {
         Self {
             services,
-            http: config.http.clone(),
-            http_any_host: config.http_any_host,
             memory_bytes: config.memory_bytes as u64,
             files_bytes: config.files_bytes as u64,
             deployments: Mutex::default(),
@@ -117,18 +113,13 @@ impl Deployed {
         }
     }
 
-    /// Checks a deployment's HTTP hosts: their form, and on a hosting node that node's allowlist.
+    /// Checks a deployment's hosts: their form, and on a hosting node that node's allowlists.
     pub(crate) fn check_hosts(&self, load: &DeploymentLoad) -> Result<(), PreparationError> {
-        let is_excluded = |rule: &&String| !quorate_http_egress::covers(&self.http, rule);
-        let mut rules = load.spec.http.iter();
-        let reason = match load.key {
-            None => rules.find_map(|rule| quorate_http_egress::rule_warning(rule)),
-            Some(_) if self.http_any_host => None,
-            Some(_) => rules.find(is_excluded).map(|rule| {
-                format!("`{rule}` is not in `http` under [plugins] in the node's config file")
-            }),
+        let checked = match load.key {
+            None => NodeRules::check_form(&load.spec),
+            Some(_) => self.services.rules.check(&load.spec),
         };
-        reason.map_or(Ok(()), |reason| Err(PreparationError::Misconfigured(reason)))
+        checked.map_err(PreparationError::Misconfigured)
     }
 
     /// Checks on a hosting node that one instance of a deployment fits the node's limits.

@@ -30,7 +30,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use self::idle::{Identity, Idle};
 use crate::config::AgentSection;
-use crate::plugins::agent_env::{ActionLimits, AgentEnvironment, Role, SharedEnv};
+use crate::plugins::agent_env::{
+    ActionLimits, AgentEnvironment, AgentNetwork, NodeRules, Role, SharedEnv,
+};
 use crate::plugins::agent_logs::AgentLogs;
 use crate::plugins::component_cache::ComponentCache;
 use crate::plugins::trust::{TrustPolicy, program_name};
@@ -51,6 +53,7 @@ pub(crate) struct AgentServices {
     pub(crate) shared_env: Arc<SharedEnv>,
     pub(crate) logs: AgentLogs,
     pub(crate) files: Arc<FileStore>,
+    pub(crate) rules: NodeRules,
 }
 
 impl AgentServices {
@@ -59,14 +62,14 @@ impl AgentServices {
         &self,
         (namespace, source, name): (&str, &str, &str),
         plugin: &str,
-        http: &[String],
+        network: AgentNetwork,
         variables: Arc<Variables>,
     ) -> AgentEnvironment {
         AgentEnvironment {
             shared_env: Arc::clone(&self.shared_env),
             namespace: namespace.to_owned(),
             plugin: plugin.to_owned(),
-            hosts: http.into(),
+            network,
             variables,
             role: None,
             action_limits: ActionLimits::default(),
@@ -128,7 +131,9 @@ impl HostedAgent {
         let of_plugin = |plugin: &str| {
             let names = (&*section.namespace, &*section.name, &*section.name);
             let variables = Arc::new(Variables::from_settings(&section.env));
-            let mut env = services.env(names, plugin, &section.http, variables);
+            let network =
+                AgentNetwork::configured(&services.shared_env, &section.http, &section.tcp);
+            let mut env = services.env(names, plugin, network, variables);
             env.action_limits.may_use_council = names_council(section.grants.iter().flatten());
             let files =
                 AgentFiles::new(&services.files, &DeploymentSpec::default(), &BTreeMap::new());
@@ -185,7 +190,8 @@ impl HostedAgent {
         settings: &Arc<AgentSettings>,
     ) -> Self {
         let names = (&*id.namespace, &*id.name, name);
-        let mut env = services.env(names, plugin, &spec.http, Arc::clone(variables));
+        let network = AgentNetwork::deployed(&services.shared_env, spec, &services.rules);
+        let mut env = services.env(names, plugin, network, Arc::clone(variables));
         env.action_limits.may_use_council = names_council(spec.grants.iter().flatten());
         let settings = Arc::clone(settings);
         Self { versions, settings, ..Self::without_component(env, spec.slots, spec.fresh) }

@@ -18,7 +18,7 @@ use quorate_wasm::files::FileStore;
 use quorate_wasm::{AgentComponent, AgentFault, AgentHosts, Grants};
 use tokio::runtime::Handle;
 
-use super::agent_env::SharedEnv;
+use super::agent_env::{NodeRules, SharedEnv};
 use super::agent_logs::AgentLogs;
 use super::deployed::Deployed;
 use super::hosted_agent::{AgentServices, HostedAgent, check_name, evict_idle, fault_of, granted};
@@ -49,8 +49,9 @@ impl LocalAgents {
         let (hosts, shared_env) = (Arc::new(hosts), Arc::clone(shared_env));
         let files =
             FileStore::new(config.node.data_dir.join(FILES_DIR), config.plugins.files_bytes);
+        let rules = NodeRules::new(&config.plugins);
         let services =
-            AgentServices { hosts, shared_env, files, logs: AgentLogs::new(config.id()) };
+            AgentServices { hosts, shared_env, files, rules, logs: AgentLogs::new(config.id()) };
         let mut configured = Vec::new();
         for section in &config.agents {
             let hosted = HostedAgent::new(section, &services, trust_policy, &configured);

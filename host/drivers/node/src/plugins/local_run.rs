@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use quorate_http_egress::HttpEgress;
+use quorate_http_egress::{Allowlist, HttpEgress};
 use quorate_types::http_egress::{EgressError, EgressRequest, EgressResponse};
 use quorate_types::service::ReplyFuture;
+use quorate_types::tcp_egress::TcpEgress;
 use quorate_wasm::Level;
 use quorate_wasm::conformance::Machine;
 
@@ -14,9 +15,11 @@ pub struct LocalMachine {
     /// The agent's environment variables.
     pub variables: Vec<(String, String)>,
     /// The HTTP allowlist.
-    pub hosts: Arc<[String]>,
+    pub hosts: Allowlist,
     /// The HTTP client.
     pub http: Arc<HttpEgress>,
+    /// The hosts that the agent may open TCP connections to.
+    pub tcp: Arc<dyn TcpEgress>,
     /// Shows a log line, given its level and its text.
     pub log: fn(&str, &str),
 }
@@ -39,8 +42,12 @@ impl Machine for LocalMachine {
         &self,
         request: EgressRequest,
     ) -> ReplyFuture<Result<EgressResponse, EgressError>> {
-        let hosts = Arc::clone(&self.hosts);
+        let hosts = self.hosts.clone();
         let http = Arc::clone(&self.http);
         Box::pin(async move { http.send(&hosts, request).await })
+    }
+
+    fn tcp(&self) -> Option<Arc<dyn TcpEgress>> {
+        Some(Arc::clone(&self.tcp))
     }
 }

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
+use quorate_node::TcpRule;
 use quorate_node::preflight::check_deployment;
 use quorate_node::source::{Source, WorkerOptions};
 use quorate_types::deployment::{DeploymentName, DeploymentSpec, Mount, Replicas};
@@ -31,6 +32,7 @@ pub(super) struct DeploymentEntry {
     labels: Option<BTreeMap<String, String>>,
     passthrough: Option<bool>,
     http: Option<Vec<String>>,
+    tcp: Option<Vec<String>>,
     env: Option<BTreeMap<String, String>>,
     secrets: Option<BTreeSet<String>>,
     args: Option<Vec<String>>,
@@ -80,7 +82,8 @@ impl DeploymentEntry {
         spec.on = self.on.unwrap_or_default();
         spec.labels = self.labels.unwrap_or_default();
         spec.passthrough = self.passthrough.unwrap_or_default();
-        spec.http = self.http.unwrap_or_default();
+        spec.set_http_rules(self.http.unwrap_or_default());
+        spec.tcp = self.tcp.unwrap_or_default();
         spec.env = self.env.unwrap_or_default();
         spec.secrets = self.secrets.unwrap_or_default();
         spec.args = self.args.unwrap_or_default();
@@ -92,6 +95,10 @@ impl DeploymentEntry {
         for MountEntry { from, path, writable } in self.mounts {
             ensure!(!spec.mounts.contains_key(&path), "two mounts have the path {path}");
             spec.mounts.insert(path, Mount::new(sources.mount(&from)?, writable.unwrap_or(false)));
+        }
+
+        for rule in &spec.tcp {
+            rule.parse::<TcpRule>().context("an entry of `tcp` is invalid")?;
         }
 
         let id = DeploymentName::new(self.namespace.as_deref().unwrap_or(namespace), &self.name);
@@ -116,6 +123,7 @@ impl DeploymentEntry {
         component: Option<&[u8]>,
         place: Place<'_>,
     ) -> anyhow::Result<Self> {
+        let http = spec.http_rules();
         let mut mounts = Vec::new();
         for (path, mount) in spec.mounts {
             let name = format!("{}-{}{path}", id.namespace, id.name);
@@ -144,7 +152,8 @@ impl DeploymentEntry {
             on: unless_empty(spec.on),
             labels: unless_empty(spec.labels),
             passthrough: unless_empty(spec.passthrough),
-            http: unless_empty(spec.http),
+            http: unless_empty(http),
+            tcp: unless_empty(spec.tcp),
             env: unless_empty(spec.env),
             secrets: unless_empty(spec.secrets),
             args: unless_empty(spec.args),

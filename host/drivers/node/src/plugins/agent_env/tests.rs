@@ -78,13 +78,13 @@ fn agent_on(service: &Arc<dyn NodeService>) -> AgentEnvironment {
     let shared_env = Arc::new(SharedEnv::new(None));
     shared_env.open(service);
     AgentEnvironment {
+        network: super::AgentNetwork::configured(&shared_env, &[], &[]),
         shared_env,
         namespace: "default".to_owned(),
         name: "writer".to_owned(),
         incarnation: Incarnation::default(),
         log: AgentLogs::default().writer("default", "writer", "writer"),
         plugin: "writer".to_owned(),
-        hosts: Arc::default(),
         variables: Arc::default(),
         role: None,
         action_limits: ActionLimits::default(),

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_kernel::WorkOrder;
 use quorate_types::progress::{AgentUpdate, Listener, ReadPosition};
+use quorate_types::span;
 use quorate_types::view::LeaseGrant;
 use quorate_types::{Digest, Payload};
 use quorate_wasm::agent::Completion;
@@ -54,7 +55,7 @@ impl HostedAgent {
         let work = work_of(order);
 
         let (_cancel_on_drop, wanted) = watch::channel(());
-        let attempt = tokio::spawn(async move {
+        let attempt = Box::pin(async move {
             let _permit = permit;
             let attempt = Attempt { component, of, work, reader: (listener, position), wanted };
 
@@ -64,6 +65,7 @@ impl HostedAgent {
                 self.run_old_library(attempt, evict).await
             }
         });
+        let attempt = tokio::spawn(span::within(span::current(), attempt));
 
         let result = attempt.await.map_err(|error| AgentFault::Trapped(error.to_string()))??;
         if is_task {

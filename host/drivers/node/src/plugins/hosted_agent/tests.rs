@@ -23,11 +23,12 @@ impl Fixture {
         let hosts = AgentHosts::new(usize::MAX, None, None).expect("engines");
         let hosts = Arc::new(hosts);
         let shared_env = Arc::new(SharedEnv::new(None));
+        let rules = NodeRules::new(&Default::default());
         // The built-in agents import no file system, so the directory is never created.
         let files = FileStore::new(tempfile::tempdir().expect("a folder").path().to_owned(), 0);
         let logs = AgentLogs::default();
         Self {
-            services: AgentServices { hosts, shared_env, logs, files },
+            services: AgentServices { hosts, shared_env, logs, files, rules },
             trust_policy: TrustPolicy::new(true),
         }
     }
