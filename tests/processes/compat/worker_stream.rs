@@ -13,8 +13,8 @@ use quorate_types::task_event::{EventDrop, EventsPublished};
 use quorate_types::view::{LeaseGrant, LeaseView};
 use quorate_types::worker::{OutputPart, Work};
 use quorate_types::worker_stream::{
-    Credits, Entry, EntryBody, Finish, NewTask, NodeFrame, NodeStatus, StateRead, StateSource,
-    SuccessorQuery, WorkAnswer, WorkRequest, WorkerFrame, Write,
+    Credits, Entry, EntryBody, Finish, Language, NewTask, NodeFrame, NodeStatus, RunnerCall,
+    StateRead, StateSource, SuccessorQuery, WorkAnswer, WorkRequest, WorkerFrame, Write,
 };
 use quorate_types::workflow::{JournalPage, SaveExtension, Wait};
 
@@ -39,6 +39,17 @@ fn appends() -> StateAppends {
 
 fn part() -> OutputPart {
     OutputPart { offset: 5, bytes: "hello".into() }
+}
+
+fn runner_call(language: Language) -> Box<RunnerCall> {
+    Box::new(RunnerCall {
+        task: task(),
+        token: Some(TOKEN),
+        namespace: "team".into(),
+        trace: TRACE,
+        language,
+        request: "{}".into(),
+    })
 }
 
 fn problem() -> Box<Problem> {
@@ -159,6 +170,8 @@ fn worker_frames_match_frozen_samples() {
         "finish" => Finish(finish()),
         "defer" => Defer(task(), DeferTask { token: TOKEN, delay_ms: 60, reason: "why".into() }),
         "pause" => Pause(task(), PauseTask::new(TOKEN, "why".into())),
+        "run-code/python" => RunCode(runner_call(Language::Python)),
+        "run-code/javascript" => RunCode(runner_call(Language::JavaScript)),
         "reply" => Reply(Box::new(CallReport::new(CALL, failure()))),
         "reply-part" => ReplyPart { call: CALL, part: part(), is_last: true },
         "respond" => Respond { call: CALL, head, part: part(), is_last: false },
@@ -225,6 +238,8 @@ fn node_frames_match_frozen_samples() {
         "state" => State(Box::new(page)),
         "cancelling" => Cancelling(vec![task()]),
         "published" => Published(EventsPublished { next: 5, stored_outside_steps: 2 }),
+        "runner-reply" => RunnerReply(Ok("{}".into())),
+        "runner-reply/failed" => RunnerReply(Err(problem())),
     );
     frames.extend(wrap("answer", answers, |answer| NodeFrame::Answer(11, Ok(answer))));
 

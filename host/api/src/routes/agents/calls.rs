@@ -17,6 +17,7 @@ use bytes::{Bytes, BytesMut};
 use futures::stream;
 use http_body::Frame;
 use http_body_util::StreamBody;
+use quorate_types::error::check_size;
 use quorate_types::http::{
     HEADER_AGENT, HEADER_ATTEMPTS, HEADER_POLICY_EPOCH, HEADER_REPLY, REPLY_EVENTS, ReplyChunk,
     ReplyEnd, capability_warning,
@@ -26,7 +27,9 @@ use quorate_types::member::Labels;
 use quorate_types::problem::Problem;
 use quorate_types::routing::CallHints;
 use quorate_types::service::Source;
+use quorate_types::span::{self, SpanContext, SpanId};
 use quorate_types::view::{CallEvent, CallSpec};
+use quorate_types::worker_stream::{RUNNER_DEADLINE_MS, RunnerCall};
 use quorate_types::{AgentId, ErrorCode, Payload, PolicyEpoch, RequestError, TraceId};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -113,6 +116,39 @@ pub(crate) async fn call(input: &Input) -> ApiResult<CallReply> {
         (false, true) => stream_of(source, first),
         (false, false) => buffered(source, first).await?,
     }))
+}
+
+/// Calls a runner for a worker's `run_code`. A runner is a pure function, so the call is idempotent.
+pub(crate) async fn call_runner(input: &Input, call: RunnerCall) -> ApiResult<Bytes> {
+    check_size("the request to a runner", call.request.len(), CALL_BYTES_MAX)?;
+    let mut spec = CallSpec {
+        namespace: call.namespace,
+        capabilities: vec![call.language.runner_capability()],
+        content_type: "application/json".to_owned(),
+        body: call.request,
+        deadline_ms: RUNNER_DEADLINE_MS,
+        idempotent: true,
+        trace: call.trace,
+        parent: None,
+        key: None,
+        broadcast: None,
+        hints: None,
+        http: None,
+    };
+    spec.set_caller(input.access.actor());
+
+    let until = Instant::now() + Duration::from_millis(RUNNER_DEADLINE_MS);
+    super::agent_search::check_servable(input, &spec).await?;
+
+    // The call would otherwise be a second root of the task's trace.
+    let is_recorded = input.api.node.tracer().is_some_and(|tracer| tracer.samples(call.trace));
+    let attempt = call.token.map(|token| SpanId::of_attempt(call.task, token));
+    let context = SpanContext { trace: call.trace, span: attempt.filter(|_span| is_recorded) };
+    let start = Box::pin(async { Events::start(&input.api, &input.access, None, spec, until) });
+
+    let mut source = span::within(Some(context), start).await?;
+    let first = source.next().await?;
+    whole_reply(source, first).await.map(|(reply, _routing)| reply)
 }
 
 /// Parses and validates a call's labels, each of which is `NAME=VALUE`.
@@ -263,7 +299,14 @@ impl Events {
     }
 }
 
-async fn buffered(mut source: Events, first: CallEvent) -> ApiResult {
+async fn buffered(source: Events, first: CallEvent) -> ApiResult {
+    let (reply, routing) = whole_reply(source, first).await?;
+    let mut response = (StatusCode::OK, reply).into_response();
+    add_headers(response.headers_mut(), routing);
+    Ok(response)
+}
+
+async fn whole_reply(mut source: Events, first: CallEvent) -> ApiResult<(Bytes, Routing)> {
     let mut reply = Bytes::new();
     let mut event = first;
     let routing = loop {
@@ -286,9 +329,7 @@ async fn buffered(mut source: Events, first: CallEvent) -> ApiResult {
         }
         event = source.next().await?;
     };
-    let mut response = (StatusCode::OK, reply).into_response();
-    add_headers(response.headers_mut(), routing);
-    Ok(response)
+    Ok((reply, routing))
 }
 
 /// Appends a chunk to a reply. Most replies are one chunk, which is not copied.

@@ -53,7 +53,7 @@ pub(super) struct WorkerStream {
     /// Whether the frames are those of one POST, after which the worker cannot give more credits.
     is_post: bool,
     /// The free permits of each [`Table`].
-    tables: [Arc<Semaphore>; 5],
+    tables: [Arc<Semaphore>; 6],
     /// The status that the worker knows.
     status: Mutex<Option<NodeStatus>>,
     credits: Latest,
@@ -150,7 +150,7 @@ impl WorkerStream {
 
         let own = u32::try_from(1 + (bytes >> 12)).unwrap_or(PERMITS);
         let weight = match traits.table {
-            Table::Reads => own.max(READ_PERMITS),
+            Table::Reads | Table::Runner => own.max(READ_PERMITS),
             Table::Credits => own.max(CREDITS_PERMITS),
             Table::Prompt | Table::Tokens | Table::LargeParts => own,
         };

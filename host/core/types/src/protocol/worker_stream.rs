@@ -23,12 +23,14 @@ use crate::session::{SessionId, StateAppends, StateChanges, StatePage};
 use crate::task_event::EventsPublished;
 use crate::worker::{OutputPart, Work, WorkerCallId};
 use crate::workflow::{JournalPage, JournalWritten, SaveExtension, Wait};
-use crate::{Payload, TaskId, Token};
+use crate::{Payload, TaskId, Token, TraceId};
 
 /// The query parameter that selects these frames.
 pub const PARAMETER: &str = "worker";
 /// The longest wait of [`Credits`], milliseconds. A worker that hangs looks alive for this long.
 pub const CREDITS_WAIT_MS_MAX: u64 = 5_000;
+/// The time that a [`RunnerCall`] may take, milliseconds. Most of it is for the wait for a slot.
+pub const RUNNER_DEADLINE_MS: u64 = 120_000;
 /// The largest [`NodeFrame`] that arrives in parts: a session's whole state, or the inputs of
 /// 1,024 leases, with space for their encoding.
 pub const JOINED_BYTES_MAX: usize = 160 << 20;
@@ -39,7 +41,8 @@ pub struct WorkerFrame {
     /// The number that the answer repeats.
     #[serde(rename = "i")]
     pub id: u64,
-    /// The time that the node may take, milliseconds. It does not count the wait of credits.
+    /// The time that the node may take, milliseconds. It does not count the wait of credits, or
+    /// that for a runner.
     #[serde(rename = "t")]
     pub timeout_ms: u64,
     /// The request.
@@ -101,6 +104,8 @@ pub enum WorkRequest {
     Defer(TaskId, DeferTask),
     /// Ends an attempt, and pauses its run.
     Pause(TaskId, PauseTask),
+    /// Calls the runner of a language, for `run_code`. Answered by [`WorkAnswer::RunnerReply`].
+    RunCode(Box<RunnerCall>),
 
     /// Answers a call as a whole, or fails it.
     Reply(Box<CallReport>),
@@ -161,6 +166,49 @@ pub struct SuccessorQuery {
     pub capabilities: Vec<String>,
     /// The task's queue.
     pub queue: String,
+}
+
+/// The language of the code that a workflow runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Language {
+    /// Python.
+    Python,
+    /// JavaScript.
+    JavaScript,
+}
+
+impl Language {
+    /// The name in lower case.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Python => "python",
+            Self::JavaScript => "javascript",
+        }
+    }
+
+    /// The capability of the language's runner.
+    pub fn runner_capability(self) -> String {
+        format!("run-code-{}", self.name())
+    }
+}
+
+/// A call that can reach only a runner, so a hosted worker needs no grant to call other agents.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunnerCall {
+    /// The task that runs the code.
+    pub task: TaskId,
+    /// The attempt's lease, under whose span the call is recorded.
+    pub token: Option<Token>,
+    /// The task's namespace.
+    pub namespace: String,
+    /// The task's trace.
+    pub trace: TraceId,
+    /// The language of the code.
+    pub language: Language,
+    /// The runner's input, which is JSON.
+    pub request: Bytes,
 }
 
 /// The end of an attempt. Those that a node reads together share a commit.
@@ -335,4 +383,6 @@ pub enum WorkAnswer {
     Cancelling(Vec<TaskId>),
     /// To `Publish`.
     Published(EventsPublished),
+    /// To `RunCode`. A failure here is that of the call, and says nothing about the node.
+    RunnerReply(Result<Bytes, Box<Problem>>),
 }

@@ -32,10 +32,12 @@ pub(super) enum Lane {
     Live,
     /// The parts of a proxy's responses, whose answers wait for their readers.
     Parts,
+    /// Calls of a runner, which may compute for seconds.
+    Runner,
 }
 
 impl Lane {
-    pub(super) const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 8] = [
         Self::Renewals,
         Self::Refills,
         Self::Credits,
@@ -43,6 +45,7 @@ impl Lane {
         Self::Commits,
         Self::Live,
         Self::Parts,
+        Self::Runner,
     ];
 
     pub(super) fn of(request: &WorkRequest) -> Self {
@@ -69,6 +72,7 @@ impl Lane {
             | WorkRequest::ReplyPart { .. }
             | WorkRequest::DeferCall(..) => Self::Live,
             WorkRequest::Respond { .. } => Self::Parts,
+            WorkRequest::RunCode(_) => Self::Runner,
         }
     }
 
@@ -76,7 +80,7 @@ impl Lane {
     pub(super) const fn posts_max(self) -> usize {
         match self {
             // Each POST takes two of a proxy's connections, of which nginx has 512 by default.
-            Self::Refills | Self::Control | Self::Commits | Self::Live => 16,
+            Self::Refills | Self::Control | Self::Commits | Self::Live | Self::Runner => 16,
             // The worker would look dead, or stalled readers would hold up the others. The slots
             // bound these.
             Self::Renewals | Self::Credits | Self::Parts => usize::MAX,

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use quorate_types::deadlines::Deadlines;
 use quorate_types::problem::ProblemKind;
 use quorate_types::stream_protocol::put_frame;
-use quorate_types::worker_stream::{WorkAnswer, WorkRequest, WorkerFrame};
+use quorate_types::worker_stream::{RUNNER_DEADLINE_MS, WorkAnswer, WorkRequest, WorkerFrame};
 use quorate_types::{Digest, Payload, Time};
 
 use super::Fault;
@@ -84,12 +84,11 @@ struct Request {
 
 impl Request {
     /// Whether the request would harm others in its POST: by its size, or because a proxy that
-    /// buffers would hold their answers back until its reader has caught up.
+    /// buffers would hold their answers back until its reader has caught up or its runner has ended.
     fn needs_own_post(&self) -> bool {
-        let Content::Frame(WorkerFrame { request: WorkRequest::Respond { part, .. }, .. }) =
-            &self.content
-        else {
-            return self.too_large > 0;
+        let Content::Frame(WorkerFrame { request, .. }) = &self.content else { return false };
+        let WorkRequest::Respond { part, .. } = request else {
+            return self.too_large > 0 || matches!(request, WorkRequest::RunCode(_));
         };
         self.has_failed || part.bytes.len() > SHARED_PART_BYTES_MAX
     }
@@ -240,6 +239,8 @@ impl Requests {
             batch.is_closed = is_alone;
             let wait_ms = if let WorkRequest::Credits(credits) = &frame.request {
                 credits.wait_ms
+            } else if matches!(frame.request, WorkRequest::RunCode(_)) {
+                RUNNER_DEADLINE_MS
             } else {
                 0
             };

@@ -16,7 +16,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::{WorkerStream, entries, problem};
 use crate::routes::agents::registration::{self, RegistrationBody};
-use crate::routes::agents::{agent_search, attempts};
+use crate::routes::agents::{agent_search, attempts, calls};
 use crate::routes::stream::stream_socket::Peer;
 use crate::routes::tasks::{self, journal, sessions, task_events};
 use crate::server::audit::AuditLine;
@@ -39,6 +39,8 @@ pub(super) enum Table {
     /// Parts of replies, which may wait for a reader.
     Tokens,
     LargeParts,
+    /// Calls of a runner, which may wait for a slot. Their answers may be large too.
+    Runner,
 }
 
 /// The facts about a kind of request that decide how it is admitted.
@@ -74,6 +76,7 @@ impl Traits {
                 Self { table: if is_small { Table::Tokens } else { Table::LargeParts }, ..plain }
             }
             WorkRequest::Credits(_) => Self { table: Table::Credits, ..plain },
+            WorkRequest::RunCode(_) => Self { table: Table::Runner, ..plain },
             WorkRequest::FindReplacement(..)
             | WorkRequest::FindSuccessor(_)
             | WorkRequest::Metrics(..)
@@ -102,7 +105,8 @@ impl<'a> Subject<'a> {
         match request {
             WorkRequest::Register { .. }
             | WorkRequest::FindSuccessor(_)
-            | WorkRequest::Cancelling(_) => Self::Body,
+            | WorkRequest::Cancelling(_)
+            | WorkRequest::RunCode(_) => Self::Body,
             WorkRequest::Deregister(agent)
             | WorkRequest::FindReplacement(agent, _)
             | WorkRequest::Metrics(agent, _) => Self::Agent(agent.id),
@@ -274,6 +278,11 @@ async fn run(input: &Input, request: WorkRequest) -> ApiResult<WorkAnswer> {
         }
         WorkRequest::Pause(task, pause) => {
             Box::pin(attempts::pause_leased(input, task, pause)).await.map(done)
+        }
+        WorkRequest::RunCode(call) => {
+            input.access.check_namespace(&call.namespace)?;
+            let reply = Box::pin(calls::call_runner(input, *call)).await;
+            Ok(WorkAnswer::RunnerReply(reply.map_err(problem)))
         }
 
         WorkRequest::ReplyPart { call, part, is_last } => {
