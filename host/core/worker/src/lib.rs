@@ -19,6 +19,7 @@
 mod agent;
 mod blobs;
 mod cancel_watch;
+mod code;
 mod context;
 mod drain;
 mod event;
@@ -37,6 +38,7 @@ mod worker;
 use std::time::Duration;
 
 pub use self::agent::Service;
+pub use self::code::{Code, CodeError, Json, ToolCall, Verdict};
 pub use self::event::{Event, JobId, Level, Log, Mismatch, Source, Start, StopCause};
 pub use self::failure::{Failure, WorkflowFailure};
 pub use self::functions::{Function, Functions, Mode, OnFailure};

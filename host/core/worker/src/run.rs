@@ -5,6 +5,7 @@
 
 mod cache;
 mod cancellation;
+mod code_steps;
 mod events;
 mod footprint;
 mod history;
@@ -36,6 +37,7 @@ use quorate_types::workflow::JournalEntry;
 use quorate_types::{TaskId, Time, Token};
 
 pub(crate) use self::cache::Cache;
+use self::code_steps::CodeSteps;
 use self::events::Publisher;
 pub use self::events::TryId;
 pub use self::inspection::Inspection;
@@ -83,6 +85,7 @@ pub struct Run {
     token: Option<Token>,
     scheduler: Scheduler,
     turn: Option<TurnState>,
+    code: CodeSteps,
     writer: Writer,
     publisher: Option<Publisher>,
     returning: Option<Returning>,
@@ -111,6 +114,7 @@ impl Run {
             token,
             scheduler: Scheduler::new(now, attempt),
             turn,
+            code: CodeSteps::new(spec),
             writer: Writer::new(now, journal, suspension::stay_deadline(now, run_timeout)),
             publisher: token.map(|token| Publisher::new(lease.task, token)),
             returning: None,
@@ -148,6 +152,7 @@ impl Run {
         loop {
             self.read_state(cx);
             self.resume_steps(cx);
+            self.poll_runners(cx);
             self.wake_branches(cx);
             if let Some(end) = self.poll_return() {
                 return Poll::Ready(end);
@@ -157,6 +162,7 @@ impl Run {
                 Poll::Ready(Some(end)) => return Poll::Ready(end),
                 Poll::Ready(None) => {}
                 Poll::Pending if self.scheduler.waits.has_woken() => {}
+                Poll::Pending if !self.scheduler.shared.own_orders.is_empty() => {}
                 Poll::Pending => {
                     // The last move may have limited the time of a step.
                     if let Some(at) = self.scheduler.next_give_up() {

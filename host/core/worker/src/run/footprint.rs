@@ -14,7 +14,7 @@ impl Run {
     /// This visits every operation and entry.
     pub(crate) fn held_bytes(&self) -> usize {
         let state = self.turn.as_ref().map_or(0, |turn| turn.held_bytes());
-        self.scheduler.held_bytes() + state
+        self.scheduler.held_bytes() + self.code.held_bytes() + state
     }
 }
 

@@ -12,6 +12,7 @@ use super::operation::Request;
 use super::{
     Need, OperationId, Order, Run, StatePart, StepOptions, TryId, Turn, TurnState, WaitId,
 };
+use crate::code::Code;
 use crate::failure::Failure;
 
 /// An entry that a handler asks for.
@@ -38,6 +39,10 @@ pub enum Ask {
     Dependency,
     /// Whether the replay has passed the part of its journal that lacks a change.
     Patch,
+    /// The first [`Verdict`](crate::Verdict) on some code, as JSON. The core runs this step itself.
+    Code(Box<Code>),
+    /// The verdict that the previous one names as its `next`, once all calls have their outcomes.
+    NextRound,
 }
 
 /// The result of a step's function.
@@ -64,6 +69,10 @@ impl Run {
         ask: Ask,
         lock: Option<&str>,
     ) -> Result<OperationId, Failure> {
+        if matches!(ask, Ask::Step(_) | Ask::SharedStep(_)) {
+            self.check_approval(&name)?;
+        }
+
         let request = match ask {
             Ask::Step(options) => Request::Step(options),
             Ask::SharedStep(options) => Request::SharedStep(options),
@@ -73,6 +82,8 @@ impl Run {
             Ask::Sleep(duration) => Request::Entry(Content::Sleep(duration)),
             Ask::Dependency => Request::Dependency,
             Ask::Patch => Request::Patch,
+            Ask::Code(code) => return self.ask_code(name, *code, lock),
+            Ask::NextRound => return self.ask_next_round(name, lock),
         };
         self.scheduler.ask(name, request, lock)
     }
@@ -86,7 +97,11 @@ impl Run {
     /// Returns the branch's next turn, or the graceful cancel that ends its wait. It is never ready at
     /// once, so a replay reaches the handler in the same portions as the first run did.
     pub fn poll_wait(&mut self, wait: WaitId) -> Option<Result<Turn, Failure>> {
-        self.scheduler.poll_wait(wait)
+        let mut turn = self.scheduler.poll_wait(wait);
+        if let Some(Ok(Turn::End(deliveries))) = &mut turn {
+            self.on_delivered(deliveries);
+        }
+        turn
     }
 
     /// The branch no longer waits, as after it has lost a race.
@@ -97,6 +112,7 @@ impl Run {
     /// Takes the outcome of a step's function. The branch gets its next turn once a result is
     /// committed, a failure is due, or the pause before another try is over.
     pub fn end_try(&mut self, step: OperationId, outcome: Result<StepResult, Failure>) {
+        let outcome = outcome.and_then(|result| self.admit_result(step, result));
         if let Err(error) = &outcome
             && error.delay.is_none()
         {
@@ -227,6 +243,11 @@ impl Run {
     /// The error with which an operation has ended.
     pub fn failure_of(&self, operation: OperationId) -> Option<&Failure> {
         self.scheduler.failure_of(operation)
+    }
+
+    /// The name of an operation that the function has asked for.
+    pub fn name_of(&self, operation: OperationId) -> &str {
+        self.scheduler.name_of(operation)
     }
 
     /// Ends the attempt once its running steps are recorded, whatever the handler does.

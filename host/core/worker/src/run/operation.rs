@@ -97,6 +97,8 @@ pub(super) struct Operation {
     pub(super) was_delivered: bool,
     /// Whether the step's future has the result, which therefore need not be fetched.
     pub(super) has_result: bool,
+    /// Whether the core reads the step's result, which it therefore needs in any case.
+    pub(super) is_read_by_core: bool,
     pub(super) outcome: Outcome,
 }
 
@@ -179,6 +181,7 @@ impl Operation {
             has_noted_start: false,
             was_delivered: false,
             has_result: false,
+            is_read_by_core: false,
             outcome: Outcome::default(),
         }
     }
@@ -222,7 +225,7 @@ impl Operation {
 
     /// The value that the function needs from the journal.
     pub(super) fn payload(&self) -> Payload {
-        let is_needed = !self.has_result && self.outcome.error.is_none();
+        let is_needed = (self.is_read_by_core || !self.has_result) && self.outcome.error.is_none();
         let entry = self.outcome.entry.as_ref().filter(|_entry| is_needed);
         entry.and_then(|entry| entry.value.clone()).unwrap_or_default()
     }

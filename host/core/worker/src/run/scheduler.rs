@@ -26,7 +26,7 @@ mod unseen;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::session::SessionId;
-use quorate_types::workflow::{JournalEntry, note};
+use quorate_types::workflow::{EntryKind, JournalEntry, note};
 use quorate_types::{Payload, TaskId, Time, Token};
 
 pub use self::asking::{Delivered, Delivery, Turn};
@@ -192,6 +192,15 @@ impl Scheduler {
 
     pub(super) fn name_of(&self, id: OperationId) -> &str {
         &self.operations[id].name
+    }
+
+    pub(super) fn kind_of(&self, id: OperationId) -> Option<EntryKind> {
+        self.operations[id].kind
+    }
+
+    /// Makes a step's delivery have its result, even if the step runs in this attempt.
+    pub(super) fn deliver_from_journal(&mut self, id: OperationId) {
+        self.operations[id].is_read_by_core = true;
     }
 
     /// The error with which an operation has settled.

@@ -38,6 +38,9 @@ pub(in crate::run) struct SharedSteps {
     pub(in crate::run) orders: Vec<Order>,
     /// Whether the layer has yet to be told of them.
     pub(in crate::run) has_news: bool,
+    /// The steps whose function is a part of the core, and the orders for those.
+    pub(in crate::run) own: BTreeSet<OperationId>,
+    pub(in crate::run) own_orders: Vec<Order>,
     /// The running steps whose waits were abandoned since the function was last quiet.
     abandoned: Vec<OperationId>,
     /// Whether the function is reacting to a failure or to its interruption.
@@ -51,6 +54,11 @@ pub(in crate::run) struct SharedSteps {
 
 impl SharedSteps {
     pub(super) fn order(&mut self, order: Order) {
+        let (Order::Try(step, _) | Order::Abort(step) | Order::Cancel(step)) = order;
+        if self.own.contains(&step) {
+            return self.own_orders.push(order);
+        }
+
         self.orders.push(order);
         self.has_news = true;
     }
@@ -121,6 +129,7 @@ impl Scheduler {
     /// The layer will report the end of no try, including one whose order it has not got.
     pub(in crate::run) fn cancel_tries(&mut self) {
         self.shared.orders.clear();
+        self.shared.own_orders.clear();
 
         let running: Vec<_> = self.running.keys().copied().collect();
         for id in running {

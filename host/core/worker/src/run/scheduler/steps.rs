@@ -134,6 +134,11 @@ impl Scheduler {
         if error.ends_attempt() {
             self.stop_at_step(id, error);
         } else if is_dropped || !self.pause_before_retry(id, &error) {
+            // A handler that caught the failure of the core's own step would record an outage.
+            if self.shared.own.contains(&id) && self.operations[id].is_wanted() {
+                self.start_retries_over(id);
+                return self.stop_at_step(id, error);
+            }
             self.fail_step(id, error);
         }
     }
@@ -267,10 +272,7 @@ impl Scheduler {
 
     fn end_with_failure(&mut self, id: OperationId, error: Failure, kind: FailureKind) {
         let Some(step) = self.remove_running(id) else { return };
-        if self.operations[id].has_backed_off {
-            // If another attempt follows, this tells it to start the retries over.
-            self.add_retry_timer(id, Duration::ZERO);
-        }
+        self.start_retries_over(id);
 
         let took = self.now.since(step.started);
         self.handover.longest_step = self.handover.longest_step.max(took);
@@ -283,6 +285,13 @@ impl Scheduler {
         }
         if self.ending.is_some() {
             self.note_try(id);
+        }
+    }
+
+    /// Gives a step that has used up its retries all of them again, if another attempt follows.
+    fn start_retries_over(&mut self, id: OperationId) {
+        if self.operations[id].has_backed_off {
+            self.add_retry_timer(id, Duration::ZERO);
         }
     }
 
