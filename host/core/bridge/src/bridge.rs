@@ -12,6 +12,7 @@ use crate::check::replay_of;
 use crate::command::{Command, RequestId};
 use crate::job::{Cx, Job};
 use crate::news::{News, Start};
+use crate::tries::TryObserver;
 use crate::watchdog::{Alarm, Watchdog};
 
 /// The memory that a command may take in the core, apart from its text and its data.
@@ -43,6 +44,7 @@ pub struct Bridge {
     /// The number of those that it had seen when it made the current command.
     seen: u64,
     watchdog: Watchdog,
+    observer: Option<TryObserver>,
     bytes_max: usize,
     has_exited: bool,
 }
@@ -59,6 +61,7 @@ impl Bridge {
             taken: 0,
             seen: 0,
             watchdog: Watchdog::default(),
+            observer: None,
             bytes_max: usize::MAX,
             has_exited: false,
         }
@@ -67,6 +70,11 @@ impl Bridge {
     /// Fails a job once its commands, or its news that is not taken, hold about this much memory.
     pub const fn limit_memory(&mut self, bytes: usize) {
         self.bytes_max = bytes;
+    }
+
+    /// Reports every try of a step from now on.
+    pub fn observe_tries(&mut self, observer: TryObserver) {
+        self.observer = Some(observer);
     }
 
     /// The worker, for the inputs and the outputs of its network.
@@ -225,6 +233,7 @@ impl Bridge {
             id,
             worker: &mut self.worker,
             outbox: &mut self.outbox,
+            observer: self.observer.as_ref(),
             next_batch: self.taken + 1,
             seen: self.seen,
             bytes_max: self.bytes_max,

@@ -242,6 +242,13 @@ pub enum Entry {
     Dependency,
     /// Whether the replay has passed the part of its journal that lacks a change.
     Patch,
+    /// The first verdict of a `run_code`. The core runs this step itself, so no `try` follows.
+    Code {
+        /// A `quorate_worker::Code` as JSON.
+        input: Span,
+    },
+    /// The verdict that the previous one names as its `next`, once all calls have their outcomes.
+    NextRound,
 }
 
 /// The end of a try.

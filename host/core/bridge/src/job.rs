@@ -20,6 +20,7 @@ use self::answers::{Pending, Waiting};
 use crate::batch::{Data, Outbox, Span};
 use crate::command::{Command, Entry, Outcome, Read, RequestId, TryOutcome};
 use crate::failure::Raised;
+use crate::tries::TryObserver;
 
 /// The name of a lock is only for a message.
 const LOCK_BYTES_MAX: usize = 256;
@@ -34,6 +35,7 @@ pub(crate) struct Cx<'a> {
     pub(crate) id: JobId,
     pub(crate) worker: &'a mut Worker,
     pub(crate) outbox: &'a mut Outbox,
+    pub(crate) observer: Option<&'a TryObserver>,
     /// The number of the batch that news is put into.
     pub(crate) next_batch: u64,
     /// The number of the last batch that the layer has seen.
@@ -324,6 +326,7 @@ impl Job {
             return Ok(());
         }
         self.tried.insert(step, false);
+        cx.on_try_ended(step, &outcome);
 
         let outcome = match outcome {
             TryOutcome::Result { data: span, types } => {
@@ -383,6 +386,11 @@ impl Job {
             Entry::Sleep(ms) => Ask::Sleep(Duration::from_millis(ms)),
             Entry::Dependency => Ask::Dependency,
             Entry::Patch => Ask::Patch,
+            Entry::Code { input } => {
+                let code = serde_json::from_slice(&self.read(input, data)?);
+                Ask::Code(code.map_err(|defect| misuse(&format!("invalid code: {defect}")))?)
+            }
+            Entry::NextRound => Ask::NextRound,
         })
     }
 

@@ -29,6 +29,7 @@ mod news;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod tries;
 mod watchdog;
 
 pub use self::batch::{Batch, Span};
@@ -37,3 +38,4 @@ pub use self::command::{Command, Entry, Outcome, Read, TryOutcome};
 pub use self::failure::{Raised, RaisedKind};
 pub use self::news::{Delivery, FailureKind, News, Start};
 pub use self::settings::Settings;
+pub use self::tries::{TryEvent, TryObserver};

@@ -1,5 +1,6 @@
 //! Plays a layer by hand, with the orders of messages that real ones reach only by chance.
 
+mod code;
 mod layer;
 
 use std::time::Duration;

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::{Cx, Job};
 use crate::batch::Outbox;
-use crate::command::RequestId;
+use crate::command::{RequestId, TryOutcome};
 use crate::news::{Delivery, FailureKind, News};
 
 /// A request apart from its list of operations.
@@ -96,10 +96,12 @@ impl Job {
             match order {
                 Order::Try(step, id) => {
                     self.tried.insert(step, true);
+                    cx.on_try_began(step, id);
                     cx.outbox.push(&News::Try { job, step, id });
                 }
                 Order::Abort(step) if self.is_trying(step) => {
                     self.tried.insert(step, false);
+                    cx.on_try_ended(step, &TryOutcome::Cancelled);
                     cx.outbox.push(&News::AbortTry { job, step });
                 }
                 Order::Cancel(step) if self.is_trying(step) => {

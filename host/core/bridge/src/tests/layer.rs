@@ -1,11 +1,14 @@
 //! A layer that sends the commands of a test, and a node that answers every request at once.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use quorate_types::view::{LeaseGrant, LeaseView};
 use quorate_types::worker_stream::{EntryBody, WorkAnswer, WorkRequest, Write};
 use quorate_types::workflow::{EntryKind, JournalEntry, JournalPage, JournalWritten};
-use quorate_types::{AgentId, Incarnation, Payload, PolicyEpoch, TaskId, TaskSpec, Time, Token};
+use quorate_types::{
+    AgentId, Incarnation, Payload, PolicyEpoch, RequestError, TaskId, TaskSpec, Time, Token,
+};
 use quorate_worker::Worker;
 use serde_json::{Value, json};
 
@@ -17,6 +20,14 @@ pub(super) struct Layer {
     pub(super) journal: Vec<JournalEntry>,
     /// The result, the failure, the pause or the suspension that has ended each attempt.
     pub(super) endings: Vec<String>,
+    /// The data of each batch of commands, and that of the latest batch of news.
+    pub(super) data: Vec<u8>,
+    pub(super) news_data: Vec<u8>,
+    /// The runner is unavailable once it has given these.
+    pub(super) runner_replies: VecDeque<Value>,
+    pub(super) runner_calls: usize,
+    /// Whether each sleep ends at once.
+    pub(super) skips_sleeps: bool,
     attempts: u32,
     job: u64,
 }
@@ -33,6 +44,11 @@ impl Layer {
             now,
             journal: Vec::new(),
             endings: Vec::new(),
+            data: b"12345678".to_vec(),
+            news_data: Vec::new(),
+            runner_replies: VecDeque::new(),
+            runner_calls: 0,
+            skips_sleeps: false,
             attempts: 0,
             job: 0,
         };
@@ -58,11 +74,11 @@ impl Layer {
         assert_eq!(types(&self.news()), ["start"]);
     }
 
-    /// Applies commands of the current job, with enough data for small results, without taking the news.
+    /// Applies commands of the current job, without taking the news.
     pub(super) fn post(&mut self, commands: &[Value]) {
         let pairs: Vec<_> = commands.iter().map(|command| json!([self.job, command])).collect();
         let messages = json!(pairs).to_string();
-        self.bridge.on_batch(self.now, messages.as_bytes(), b"12345678").expect("a valid batch");
+        self.bridge.on_batch(self.now, messages.as_bytes(), &self.data).expect("a valid batch");
         self.serve();
     }
 
@@ -82,6 +98,7 @@ impl Layer {
     pub(super) fn news(&mut self) -> Vec<Value> {
         let Some(batch) = self.bridge.take_news(self.now) else { return Vec::new() };
         self.bridge.on_batch(self.now, br#"[[0, "seen"]]"#, b"").expect("a valid batch");
+        self.news_data = batch.data;
 
         let news: Vec<Value> = serde_json::from_str(&batch.messages).expect("an array");
         news.into_iter().filter(|item| item["type"] != "log").collect()
@@ -104,6 +121,11 @@ impl Layer {
             return WorkAnswer::Written(self.write(*write));
         } else if let WorkRequest::ReadJournal { after, .. } = request {
             return WorkAnswer::Journal(JournalPage { entries: self.since(after), more: false });
+        } else if let WorkRequest::RunCode(_call) = request {
+            self.runner_calls += 1;
+            let reply = self.runner_replies.pop_front().map(|reply| reply.to_string().into());
+            let outage = || Box::new(RequestError::Unavailable("no runner".to_owned()).into());
+            return WorkAnswer::RunnerReply(reply.ok_or_else(outage));
         } else if let WorkRequest::Finish(finish) = request {
             let error = finish.report.error.map(|error| format!("failed: {error}"));
             self.endings.push(error.unwrap_or_else(|| "completed".to_owned()));
@@ -136,6 +158,8 @@ impl Layer {
             } else if let EntryBody::Error { error, cause, .. } = new.body {
                 entry.error = Some(error);
                 entry.value = Some(Payload::Inline(cause.into()));
+            } else if self.skips_sleeps && matches!(new.body, EntryBody::Sleep(_)) {
+                entry.kind = EntryKind::Sleep;
             } else {
                 entry.kind = EntryKind::Signal;
                 entry.settled = None;
