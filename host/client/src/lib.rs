@@ -42,6 +42,7 @@ pub use events::{EventStream, StreamEvent};
 pub use gossip::GossipStream;
 pub use http::tls::tls_config;
 pub use http::trace::with_traceparent;
+pub use quorate_types::worker_stream::Language;
 pub use stream::{
     Campaign, HolderStream, KvStream, LeaseOptions, LockGuard, SessionLease, StreamSession,
 };
@@ -52,6 +53,6 @@ pub use tasks::sessions::Session;
 pub use tasks::watch::TaskStream;
 pub use tasks::workflows::{GraphTask, WithWorkflow, WorkflowPage, WorkflowTree};
 pub use worker_loop::{
-    Child, Emitter, EntryValue, Job, JobError, OnFailure, ReplayProblem, SessionState, StepOptions,
-    Worker, WorkflowFailure,
+    Child, Code, CodeError, CodeResult, Emitter, EntryValue, Job, JobError, OnFailure,
+    ReplayProblem, SessionState, StepOptions, Worker, WorkflowFailure,
 };

@@ -25,8 +25,8 @@ use quorate_types::http::Registration;
 use quorate_types::problem::Problem;
 use quorate_types::routing::AgentProfile;
 use quorate_types::task::NAMESPACE_DEFAULT;
+pub use quorate_worker::{CodeError, OnFailure, WorkflowFailure};
 use quorate_worker::{Mode, Service};
-pub use quorate_worker::{OnFailure, WorkflowFailure};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -36,7 +36,7 @@ use self::functions::Functions;
 pub use self::job::Job;
 use self::metrics::MetricsSource;
 pub use self::replay_check::ReplayProblem;
-pub use self::workflow::{Child, Emitter, EntryValue, SessionState, StepOptions};
+pub use self::workflow::{Child, Code, CodeResult, Emitter, EntryValue, SessionState, StepOptions};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::json::encode;

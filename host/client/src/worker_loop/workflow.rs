@@ -4,6 +4,7 @@
 //! future once the task has suspended.
 
 mod activity;
+mod code;
 mod emitter;
 mod run;
 mod session;
@@ -25,6 +26,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub(super) use self::activity::Activity;
+pub use self::code::{Code, CodeResult};
 pub use self::emitter::Emitter;
 use self::run::Delivery;
 pub(super) use self::run::Run;

@@ -110,6 +110,25 @@ export interface StepOptions {
   once?: boolean;
 }
 
+/** The options of `job.runCode`. `retries`, `backoffMs` and `timeoutMs` apply to each tool call. */
+export interface CodeOptions extends Pick<StepOptions, "retries" | "backoffMs" | "timeoutMs"> {
+  language: "javascript" | "python";
+  /**
+   * The code's global async functions. Their arguments are any JSON that the code chooses, with
+   * Python's keyword arguments as one last object. A failed call throws `ToolError` in the code, which
+   * has the message of a `PermanentError`, and hides that of any other error.
+   */
+  // eslint-disable-next-line @typescript-eslint/no-explicit-any
+  tools?: Record<string, (...args: any[]) => unknown>;
+  /**
+   * The tools whose calls each wait for a signal of their own, which only `true` approves. An event of
+   * the type `approval` has the `signal`, the `tool`, its `args` and its `keywords`.
+   */
+  approve?: readonly string[];
+  /** The tools whose calls are steps with `once`. */
+  once?: readonly string[];
+}
+
 /** The options of a handler. */
 export interface TaskOptions {
   /**

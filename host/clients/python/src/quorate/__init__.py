@@ -57,6 +57,7 @@ if TYPE_CHECKING:
         WorkflowSummary,
     )
     from ._worker import Worker
+    from ._workflow.code import CodeError, CodeResult
     from ._workflow.results import Child, ChildResult, Handle, Winner
     from ._workflow.state import SessionState
     from ._workflows import GraphTask, JournalEntry, TaskTree, TreeTask
@@ -74,6 +75,8 @@ __all__ = [
     "ChildFailed",
     "ChildResult",
     "Client",
+    "CodeError",
+    "CodeResult",
     "ConflictError",
     "Entry",
     "Event",
@@ -161,6 +164,7 @@ _NAMES = {
         "Waiting WorkflowSummary"
     ),
     "._worker": "Worker",
+    "._workflow.code": "CodeError CodeResult",
     "._workflow.results": "Child ChildResult Handle Winner",
     "._workflow.state": "SessionState",
     "._workflows": "GraphTask JournalEntry TaskTree TreeTask",

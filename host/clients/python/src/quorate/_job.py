@@ -1,17 +1,17 @@
 """A handler's argument."""
 
 import threading
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, Unpack, overload
 
 from ._durations import Duration, invalid, limit, number
 from ._errors import PermanentError
 from ._task_fields import SubmitOptions
 from ._typed import Mismatch, decoder
 from ._values import Payload, clip, compact_json
-from ._workflow import arguments
+from ._workflow import arguments, code
 from ._workflow.dual import perform
 from ._workflow.operations import Operation
 from ._workflow.results import Child, Handle
@@ -177,6 +177,39 @@ class Job(Payload):
         retries = run.step_retries if retries is _RETRIES and not once else retries
         options = retries, backoff, timeout, returns, interruptible, once
         return run.call(partial(arguments.step, name, function, args, *options))
+
+    def run_code(
+        self,
+        name: str,
+        source: str,
+        *,
+        language: Literal["python", "javascript"],
+        tools: Mapping[str, Callable[..., object]] | None = None,
+        approve: Collection[str] = (),
+        once: Collection[str] = (),
+        retries: int = _RETRIES,
+        backoff: Duration = 1,
+        timeout: Duration | None = None,
+    ) -> Any:
+        """Runs code that is not trusted, such as a model's, and returns a `CodeResult`.
+
+        The code runs in a sandbox, where each of the `tools` is a global `async` function. Arguments
+        and results are JSON. An error in the code, or a limit, is a part of the result. The namespace
+        needs `quorate agent install-runner`.
+
+        Each call of a tool is a step with these `retries`, `backoff` and `timeout`, or a step that
+        runs at most once if the tool is in `once`. A failed call raises `ToolError` in the code, which
+        has the message of a `PermanentError`, and hides that of any other exception.
+
+        A call of a tool in `approve` waits for a signal of its own, which only `True` approves. An
+        event of the type `approval` has the `signal`, the `tool`, its `args` and its `keywords`.
+        """
+        run = self._workflow("run_code")
+        functions = {} if tools is None else tools
+        retries = run.step_retries if retries is _RETRIES else retries
+
+        first = partial(arguments.code, name, source, language, functions, approve, once)
+        return perform(code.run_code(run, first, code.Tools(functions, retries, backoff, timeout)))
 
     @property
     def start(self) -> "Starter":

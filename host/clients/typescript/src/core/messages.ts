@@ -37,6 +37,8 @@ export type Entry =
   | { send: { task: object; input: Span } }
   | { signal: { timeout_ms?: number } }
   | { sleep: number }
+  | { code: { input: Span } }
+  | "next_round"
   | "dependency"
   | "patch";
 

@@ -3,10 +3,12 @@
 import { checkCount } from "../checks.js";
 import { Job } from "../job.js";
 import { stringifyForTask } from "../json.js";
+import type { CodeOptions } from "../options.js";
 import { inputError, libraryError } from "../permanence.js";
 import { checkSchema, type Schema, validated } from "../schema.js";
 import type { EmittingJob } from "../session/api.js";
 import type { Loaded, ReadOptions, TurnState } from "../session/state.js";
+import { runCode } from "../workflow/code.js";
 import type { Run } from "../workflow/run.js";
 import type { Attempt } from "./attempt.js";
 import { currentStep } from "./strays.js";
@@ -36,6 +38,8 @@ export function makeJob(attempt: Attempt, input: Uint8Array): EmittingJob {
 
     progress: (done: number, note?: string) => attempt.progress(done, note),
     step: (...args: Parameters<Run["step"]>) => attempt.run.step(...args),
+    runCode: async (name: string, source: string, options: CodeOptions) =>
+      runCode(attempt.run, name, source, options),
     key: (name: string) => attempt.run.key(name),
     spawn: (...args: Parameters<Run["spawn"]>) => attempt.run.spawn(...args),
     all: (awaited: Iterable<unknown>) => attempt.run.all(awaited),

@@ -3,7 +3,7 @@
 import { identify } from "../copies.js";
 import { PermanentError } from "../errors.js";
 import type { RunningJob } from "../job.js";
-import type { SpawnOptions, StepOptions } from "../options.js";
+import type { CodeOptions, SpawnOptions, StepOptions } from "../options.js";
 import { withOrigin } from "../permanence.js";
 import type { Schema } from "../schema.js";
 import { Payload } from "../values.js";
@@ -66,6 +66,12 @@ export interface TaskJob extends WorkflowJob {
    * older code has already been through, and true from there on, also in a loop.
    */
   patched(name: string): Promise<boolean>;
+  /**
+   * Runs code that is not trusted, such as a model's, in a sandbox that has only its `tools`. Each tool
+   * call is a step, and concurrent calls run in parallel. An error in the code, or a limit, is a part
+   * of the result. The namespace needs `quorate agent install-runner`.
+   */
+  runCode(name: string, source: string, options: CodeOptions): Promise<CodeResult>;
 
   /** `schema` checks and converts the result. The fields that it does not know are kept. */
   step<T>(
@@ -112,6 +118,30 @@ export class Winner<T = unknown> extends Payload {
     readonly value: T,
   ) {
     super(data);
+  }
+}
+
+/** The end of the code of `job.runCode`. After an `error`, the `value` is `null`. */
+export interface CodeResult {
+  value: unknown;
+  printed: string;
+  error?: CodeError;
+}
+
+/**
+ * The exception or the limit that has stopped the code. `String(error)` is a text for its model.
+ * `type` is `LimitError` for a limit, and `line` counts from 1.
+ */
+export class CodeError {
+  constructor(
+    readonly type: string,
+    readonly message: string,
+    readonly line?: number,
+  ) {}
+
+  toString(): string {
+    const place = this.line === undefined ? "" : ` on line ${this.line}`;
+    return this.message ? `${this.type}${place}: ${this.message}` : `${this.type}${place}`;
   }
 }
 

@@ -192,6 +192,16 @@ export class Run {
     return this.#one("step", name, () => stepRequest(body, options, stepRetries));
   }
 
+  /** The core runs the steps that have its verdicts on some code. */
+  firstVerdict(name: string, encodeCode: () => Uint8Array): Promise<unknown> {
+    const { port } = this.attempt;
+    return this.#one("step", name, () => ({ entry: { code: { input: port.attach(encodeCode()) } } }));
+  }
+
+  nextVerdict(name: string): Promise<unknown> {
+    return this.#one("step", name, () => ({ entry: "next_round" }));
+  }
+
   spawn(
     name: string,
     capability: string | readonly string[],

@@ -1,6 +1,6 @@
 """Turns the arguments of a workflow method into an operation, or into a permanent error."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 
 from .._durations import DURATION, Duration, invalid, milliseconds
@@ -53,6 +53,33 @@ def step(
     limit = None if timeout_ms is None else timeout_ms / 1000
     plan = StepPlan(function, args, limit, codec, is_interruptible)
     return Operation(name, "step", f'{{"step":{{{",".join(options)}}}}}', plan=plan)
+
+
+def code(
+    name: str,
+    source: str,
+    language: str,
+    tools: Mapping[str, object],
+    approve: Collection[str],
+    once: Collection[str],
+) -> Operation:
+    """The core checks the language, and the names of the tools."""
+    with _Permanent("code", name):
+        if not isinstance(source, str):
+            raise invalid("source", "a string", source)
+        if not (isinstance(tools, Mapping) and all(map(callable, tools.values()))):
+            raise invalid("tools", "a mapping from names to functions", tools)
+
+        fields: dict[str, object] = {"language": language, "source": source, "tools": list(tools)}
+        for option, names in {"approve": approve, "once": once}.items():
+            # An iterator would be empty the next time, and so let a call pass without approval.
+            if isinstance(names, str) or not isinstance(names, Collection):
+                raise invalid(option, "a list of the names of tools", names)
+            fields[option] = list(names)
+
+        # A model's text may have a lone surrogate.
+        data = to_command(fields).encode(errors="replace")
+    return Operation(name, "step", '{"code":{"input":', data)
 
 
 def child(

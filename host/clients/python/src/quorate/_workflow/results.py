@@ -1,5 +1,6 @@
 """The handles that workflow methods take, and the values that they return."""
 
+import json
 from collections.abc import Generator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
@@ -88,6 +89,9 @@ def value_of(operation: Operation, delivery: Json, data: bytes) -> Any:
         return plan.codec.decode(data_of(operation, delivery, data), delivery.get("types"))
 
     match operation.kind:
+        case "step":
+            # The core has run it, and the value is its verdict on some code.
+            return json.loads(data_of(operation, delivery, data))
         case "child":
             return ChildResult(data_of(operation, delivery, data), operation.name, delivery["task"])
         case "patch":

@@ -1,0 +1,128 @@
+/** Runs the tools of `runCode`. The core calls the runner, and decides which calls are made. */
+
+import { invalid, noOtherOptions } from "../checks.js";
+import { PermanentError } from "../errors.js";
+import { stringify } from "../json.js";
+import type { CodeOptions, StepOptions } from "../options.js";
+import type { Payload } from "../values.js";
+import { CodeError, type CodeResult, StepFailedError } from "./api.js";
+import type { Run } from "./run.js";
+import { stepRequest } from "./step.js";
+
+type Tool = (...args: unknown[]) => unknown;
+
+/** The crate `quorate-worker` specifies these. */
+interface Verdict {
+  calls?: Call[];
+  next?: string;
+  value?: unknown;
+  error?: { type: string; message: string; line: number | null };
+  printed: string;
+}
+
+interface Call {
+  tool: string;
+  arguments: unknown[];
+  keywords: object;
+  signal?: string;
+  step: string;
+  once?: boolean;
+}
+
+export async function runCode(
+  run: Run,
+  name: string,
+  source: string,
+  options: CodeOptions,
+): Promise<CodeResult> {
+  let verdict = (await run.firstVerdict(name, () => encodeCode(source, options))) as Verdict;
+
+  const { language, tools = {}, retries, backoffMs, timeoutMs } = options;
+  const mayRound = language === "python";
+  const listed = Object.entries(tools) as [string, Tool][];
+  const functions = new Map(listed.map(([key, tool]) => [key, mayRound ? exact(tool) : tool]));
+  const stepOptions = { retries, backoffMs, timeoutMs };
+
+  while (verdict.next !== undefined) {
+    const calls = verdict.calls ?? [];
+    await Promise.all(calls.map((call) => makeCall(run, call, functions.get(call.tool), stepOptions)));
+    verdict = (await run.nextVerdict(verdict.next)) as Verdict;
+  }
+
+  const { value = null, printed, error } = verdict;
+  if (mayRound && isRounded(value)) {
+    const message = "return a number beyond 2^53 as a string";
+    return { value: null, printed, error: new CodeError("LimitError", message) };
+  }
+  if (!error) return { value, printed };
+  return { value, printed, error: new CodeError(error.type, error.message, error.line ?? undefined) };
+}
+
+/** The core checks the language, and the names of the tools. */
+function encodeCode(source: unknown, options: CodeOptions): Uint8Array {
+  if (typeof source !== "string") throw invalid("source", "a string", source);
+  if (typeof options !== "object" || !options) throw invalid("options", "an object", options);
+
+  const { language, tools = {}, approve = [], once = [], ...rest } = options;
+  const { retries, backoffMs, timeoutMs, ...others } = rest;
+  noOtherOptions("runCode", others);
+  stepRequest(() => undefined, { retries, backoffMs, timeoutMs }, 0);
+
+  const isPlain = Object.prototype.toString.call(tools) === "[object Object]";
+  if (!isPlain || Object.values(tools).some((tool) => typeof tool !== "function")) {
+    throw invalid("tools", "an object of functions", tools);
+  }
+  for (const [option, names] of Object.entries({ approve, once })) {
+    if (!Array.isArray(names)) throw invalid(option, "an array of the names of tools", names);
+  }
+
+  // A model's text may have a lone surrogate, which this replaces.
+  const text = Buffer.from(source).toString();
+  return Buffer.from(stringify({ language, source: text, tools: Object.keys(tools), approve, once }));
+}
+
+async function makeCall(run: Run, call: Call, tool: Tool | undefined, options: StepOptions) {
+  if (call.signal !== undefined) {
+    const isApproved = (await run.waitForSignal(call.signal)) as Payload;
+    if (!isApproved.json()) return;
+  }
+
+  const stepOptions = call.once ? { ...options, retries: 0, once: true } : options;
+  try {
+    await run.step(call.step, () => callTool(call, tool), stepOptions);
+  } catch (error) {
+    // The core passes the step's result or failure to the code.
+    if (!(error instanceof StepFailedError)) throw error;
+  }
+}
+
+async function callTool(call: Call, tool: Tool | undefined): Promise<unknown> {
+  // Earlier code may have recorded the call.
+  if (!tool) throw new PermanentError("the tool no longer exists");
+
+  const hasKeywords = Object.keys(call.keywords).length > 0;
+  const given = hasKeywords ? [...call.arguments, call.keywords] : call.arguments;
+  // A try may change its arguments, and the next one must get those that were approved.
+  const result = await tool(...(JSON.parse(JSON.stringify(given)) as unknown[]));
+
+  try {
+    return JSON.parse(stringify(result ?? null));
+  } catch (error) {
+    const reason = (error as Error).message;
+    throw new PermanentError(`the tool has run, but its result is not JSON: ${reason}`);
+  }
+}
+
+/** A rounded id would name another record. */
+function exact(tool: Tool): Tool {
+  return (...args) => {
+    if (!isRounded(args)) return tool(...args);
+    throw new PermanentError("the arguments do not fit: pass a number beyond 2^53 as a string");
+  };
+}
+
+/** Whether parsing may have changed a number, because Python has larger integers. */
+function isRounded(value: unknown): boolean {
+  if (typeof value === "number") return Math.abs(value) > Number.MAX_SAFE_INTEGER;
+  return typeof value === "object" && value !== null && Object.values(value).some(isRounded);
+}
