@@ -22,6 +22,7 @@ from .cases import (
     bank,
     blocking,
     cancels,
+    code,
     credentials,
     delivery,
     deploys,
@@ -54,6 +55,7 @@ MODULES = (
     deploys,
     outages,
     once,
+    code,
     sandbox,
     credentials,
     signals,
@@ -76,6 +78,7 @@ STREAMING = ("rust",)
 # A run with upgraded streams repeats these short cases with POSTs.
 POST_SAMPLE = (
     "blocking.cancellation_reaches_the_handler",
+    "code.large_values_pass_as_blobs_up_to_the_limit",
     "signals.draining_worker_attracts_no_calls",
     "signals.idle_worker_exits_and_deregisters",
     "workflows.race_keeps_its_first_winner",

@@ -38,6 +38,10 @@ has the step's name among its facts. A child is a `plain` task, unless the table
 | hasty-transfer | Runs `pay` with `once` and a timeout of 300 ms                                 |
 | quoted-transfer | Runs `pay` with `once`, beside a step `quote` that fails at once in attempt 1 |
 | transfers     | Runs `pay-0` and `pay-1` concurrently, each with `once`                         |
+| plan          | Runs code that may call `price`, `refund` and `echo`, each with one retry. The  |
+|               | first two are directed, as `TOOL-ARGUMENT`. `refund` needs approval, and runs   |
+|               | once. Returns `[value, printed, error]` as JSON. A cancel runs `undo`.          |
+| misspelt-plan | The same, with a name in `approve` that is no tool                              |
 
 A worker may have one of these changes:
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures::TryFutureExt as _;
 use futures::future::{Either, select};
-use quorate_client::{Job, JobError, StepOptions};
+use quorate_client::{Code, Job, JobError, Language, StepOptions};
+use serde_json::{Value, json};
 
 use crate::{LOCK_TTL, Settings, lock_account, obey};
 
@@ -53,6 +54,8 @@ impl Workflows {
             "hasty-transfer" => Box::pin(self.hasty_transfer()).await,
             "quoted-transfer" => Box::pin(self.quoted_transfer()).await,
             "transfers" => Box::pin(self.transfers()).await,
+            "plan" => return Box::pin(self.plan("refund")).await,
+            "misspelt-plan" => return Box::pin(self.plan("refunds")).await,
             other => Err(JobError::permanent(format!("unknown workflow: {other}"))),
         };
         ended.map(str::to_owned)
@@ -333,5 +336,30 @@ impl Workflows {
         let pay = |name| self.pay(name, StepOptions::default());
         tokio::try_join!(pay("pay-0"), pay("pay-1"))?;
         Ok("done")
+    }
+
+    async fn plan(&self, approved: &str) -> Result<String, JobError> {
+        let directed = |tool: &'static str| {
+            move |(item,): (String,)| self.directed(&format!("{tool}-{item}")).map_ok(|()| "done")
+        };
+        let code = Code::new(Language::Python, "the source")
+            .tool("price", directed("price"))
+            .tool("refund", directed("refund"))
+            .tool("echo", |arguments: Vec<Value>| async { Ok(arguments) })
+            .approve(approved)
+            .once("refund")
+            .step_options(StepOptions::default().retries(1).backoff(Duration::from_millis(1)));
+
+        let result = match self.job.run_code("plan", code).await {
+            Ok(result) => result,
+            Err(cancel) if cancel.is_cancelled() => {
+                return self.step("undo").await.and(Err(cancel));
+            }
+            Err(error) => return Err(error),
+        };
+
+        let error =
+            result.error.map(|it| json!([it.type_name, it.message, it.line, it.to_string()]));
+        Ok(json!([result.value, result.printed, error]).to_string())
     }
 }

@@ -1,6 +1,7 @@
 """The fixed workflows of the Python test worker, which `runs.py` describes."""
 
 import asyncio
+import json
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
@@ -240,3 +241,37 @@ class Workflows:
 
         await asyncio.gather(self._pay("pay"), self.job.step("quote", quote))
         return "done"
+
+    async def plan(self, approved: str = "refund") -> str:
+        async def price(item: str) -> str:
+            await self.obey(self.job, f"price-{item}")
+            return "done"
+
+        async def refund(item: str) -> str:
+            await self.obey(self.job, f"refund-{item}")
+            return "done"
+
+        def echo(*arguments: object, **keywords: object) -> object:
+            return [*arguments, keywords] if keywords else arguments
+
+        try:
+            result = await self.job.run_code(
+                "plan",
+                "the source",
+                language="python",
+                tools={"price": price, "refund": refund, "echo": echo},
+                approve=[approved],
+                once=["refund"],
+                retries=1,
+                backoff=0.001,
+            )
+        except Cancelled:
+            await self.step("undo")
+            raise
+
+        error = result.error
+        described = error and [error.type, error.message, error.line, str(error)]
+        return json.dumps([result.value, result.printed, described])
+
+    async def misspelt_plan(self) -> str:
+        return await self.plan("refunds")

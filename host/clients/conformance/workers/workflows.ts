@@ -274,4 +274,28 @@ export class Workflows {
     await Promise.all([this.#pay("pay-0"), this.#pay("pay-1")]);
     return "done";
   }
+
+  async plan(approved = "refund"): Promise<string> {
+    const directed = (tool: string) => (item: string) => this.obey(`${tool}-${item}`).then(() => "done");
+    const echo = (...args: unknown[]) => args;
+
+    try {
+      const { value, printed, error } = await this.job.runCode("plan", "the source", {
+        language: "python",
+        tools: { price: directed("price"), refund: directed("refund"), echo },
+        approve: [approved],
+        once: ["refund"],
+        retries: 1,
+        backoffMs: 1,
+      });
+      return JSON.stringify([value, printed, error && [error.type, error.message, error.line, String(error)]]);
+    } catch (error) {
+      if (error instanceof CancelledError) await this.#step("undo");
+      throw error;
+    }
+  }
+
+  misspeltPlan(): Promise<string> {
+    return this.plan("refunds");
+  }
 }

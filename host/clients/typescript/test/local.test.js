@@ -32,6 +32,7 @@ import "./local/workflow-compensation.js";
 import "./local/workflow-forgotten.js";
 import "./local/workflow-locks.js";
 import "./local/workflow-cache.js";
+import "./local/workflow-code.js";
 import "./local/visible-failures.js";
 import "./local/default-versions.js";
 import "./local/replaced-workers.js";
