@@ -140,7 +140,7 @@ impl<'a> Source<'a> {
 }
 
 /// Appends a custom section whose data has these parts.
-fn push_section(component: &mut Vec<u8>, name: &str, parts: &[&[u8]]) {
+pub(crate) fn push_section(component: &mut Vec<u8>, name: &str, parts: &[&[u8]]) {
     let mut head = Vec::new();
     push_length(&mut head, name.len());
     head.extend(name.as_bytes());
@@ -165,15 +165,20 @@ fn push_length(out: &mut Vec<u8>, mut length: usize) {
     }
 }
 
-struct Section<'a> {
+pub(crate) struct Section<'a> {
     start: usize,
     /// Only a custom section has a name.
     name: Option<&'a str>,
-    data: &'a [u8],
+    pub(crate) data: &'a [u8],
 }
 
 /// The top-level sections from the first of a worker's on, unless the component is malformed.
 fn sections(component: &[u8]) -> Option<Vec<Section<'_>>> {
+    sections_from(component, &[SECTION, bundle::PACKAGES, bundle::MANIFEST])
+}
+
+/// The top-level sections from the first with one of these names on.
+pub(crate) fn sections_from<'a>(component: &'a [u8], names: &[&str]) -> Option<Vec<Section<'a>>> {
     let mut reader = BinaryReader::new(component.strip_prefix(COMPONENT_HEADER)?, 0);
     let mut sections = Vec::new();
     while !reader.eof() {
@@ -185,9 +190,7 @@ fn sections(component: &[u8]) -> Option<Vec<Section<'_>>> {
         let name = if id == CUSTOM_SECTION_ID { Some(body.read_string().ok()?) } else { None };
         let data = body.read_bytes(body.bytes_remaining()).ok()?;
         // A blob may have millions of sections before those of a worker.
-        if matches!(name, Some(SECTION | bundle::PACKAGES | bundle::MANIFEST))
-            || !sections.is_empty()
-        {
+        if name.is_some_and(|name| names.contains(&name)) || !sections.is_empty() {
             sections.push(Section { start, name, data });
         }
     }

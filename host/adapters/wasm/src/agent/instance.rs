@@ -252,6 +252,13 @@ impl AgentInstance {
         let ended = working.call_handle(&mut instance.store, &to_guest(work)).await;
         let state = instance.store.data_mut();
         state.flush_metrics();
+
+        let evaluator = self.component.evaluator;
+        if evaluator.is_some() && state.limiter.was_denied() {
+            // The program may have caught the failed allocation, which the node's load has caused.
+            return Err(AgentFault::OutOfMemory);
+        }
+
         match ended {
             Ok(answer) => {
                 let answer = answer.map_err(|reported| state.failure(reported));
@@ -260,7 +267,8 @@ impl AgentInstance {
                 }
 
                 state.end_work();
-                self.instance = (!state.is_leaking()).then_some(instance);
+                let is_reusable = evaluator.is_none() && !state.is_leaking();
+                self.instance = is_reusable.then_some(instance);
                 answer.and_then(|answer| payload(kind, answer))
             }
             Err(error) => {
@@ -268,7 +276,10 @@ impl AgentInstance {
                 {
                     attempt.on_oversized_call(state.limits.call_bytes_max);
                 }
-                Err(fault_of_trap(state, &error))
+                Err(match evaluator {
+                    Some(it) => AgentFault::Invalid(it.explain(&error, &state.limiter)),
+                    None => fault_of_trap(state, &error),
+                })
             }
         }
     }
@@ -347,6 +358,9 @@ impl AgentInstance {
                 store.set_fuel(u64::MAX).map_err(failed)?;
                 store.fuel_async_yield_interval(Some(units)).map_err(failed)?;
             }
+        }
+        if let Some(evaluator) = self.component.evaluator {
+            evaluator.limit(&mut store, shared.limits.slice).map_err(failed)?;
         }
 
         self.apply_settings(&mut store).await?;

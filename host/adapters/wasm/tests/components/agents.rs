@@ -24,7 +24,7 @@ use crate::guests::{self, agent};
 const ECHO: &str = "(call $inline (local.get 9) (local.get 10))";
 
 #[derive(Default)]
-struct Node {
+pub(crate) struct Node {
     blobs: Mutex<BTreeMap<Digest, Bytes>>,
     lines: Mutex<Vec<(Level, String)>>,
     now_ms: AtomicU64,
