@@ -1,17 +1,19 @@
-//! Lists the files from which `quorate agent deploy` builds a worker's interpreter, so that the
-//! binary embeds the client libraries of its own release.
+//! Lists the files from which the CLI builds a worker's interpreter and the runners of `run_code`, so
+//! that the binary embeds those of its own release.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-/// Each list's name, with its folders in the repository and their places in the interpreter's project.
-const LISTS: [(&str, [(&str, &str); 2]); 2] = [
+/// Each list's name, with its folders in the repository and their places in its project.
+const LISTS: [(&str, &[(&str, &str)]); 4] = [
     (
         "PYTHON",
-        [("plugins/runtime/source/python", ""), ("host/clients/python/src/quorate", "quorate")],
+        &[("plugins/runtime/source/python", ""), ("host/clients/python/src/quorate", "quorate")],
     ),
-    ("JS", [("plugins/runtime/source/js", ""), ("host/clients/typescript/src", "library")]),
+    ("JS", &[("plugins/runtime/source/js", ""), ("host/clients/typescript/src", "library")]),
+    ("PYTHON_RUNNER", &[("plugins/runners/python", "")]),
+    ("JS_RUNNER", &[("plugins/runners/js", "")]),
 ];
 const EXTENSIONS: [&str; 10] = ["py", "js", "mjs", "ts", "json", "wit", "txt", "toml", "c", "wat"];
 const SKIPPED: [&str; 4] = ["__pycache__", "node_modules", "target", "tests"];
@@ -21,7 +23,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let mut code = String::new();
     for (name, folders) in LISTS {
-        writeln!(code, "const {name}: &[(&str, &str)] = &[")?;
+        writeln!(code, "pub(super) const {name}: &[(&str, &str)] = &[")?;
         for (folder, place) in folders {
             println!("cargo::rerun-if-changed=../../{folder}");
             for file in files(&root.join(folder))? {
@@ -34,7 +36,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         writeln!(code, "];")?;
     }
 
-    fs::write(PathBuf::from(env::var("OUT_DIR")?).join("interpreter_files.rs"), code)?;
+    fs::write(PathBuf::from(env::var("OUT_DIR")?).join("embedded_files.rs"), code)?;
     Ok(())
 }
 

@@ -20,6 +20,7 @@ pub(crate) mod queue;
 pub(crate) mod quota;
 mod redaction;
 pub(crate) mod run;
+pub(crate) mod runner;
 pub(crate) mod schedule;
 mod scope;
 pub(crate) mod secret;
@@ -422,6 +423,8 @@ Examples:
     },
     #[command(flatten)]
     Deployment(deploy::DeploymentCommand),
+    /// Deploy the sandboxes in which `run_code` runs a model's Python or JavaScript.
+    InstallRunner(runner::InstallRunnerArgs),
     /// Serve a capability from an unchanged HTTP server, until SIGTERM.
     Proxy(Box<proxy::ProxyArgs>),
     /// Make a standby the primary. The previous primary is fenced, and returns as the standby.

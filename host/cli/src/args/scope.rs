@@ -120,7 +120,9 @@ impl Command {
                 AgentCommand::Apply(UpgradeArgs { all_namespaces: true, .. })
                 | AgentCommand::Rollback(RollbackArgs { all_namespaces: true, .. }),
             ) => global(Request, AGENTS),
-            Self::Agent(AgentCommand::Rollback(_)) => namespaced(Request, DEPLOYMENTS),
+            Self::Agent(AgentCommand::Rollback(_) | AgentCommand::InstallRunner(_)) => {
+                namespaced(Request, DEPLOYMENTS)
+            }
             Self::Agent(AgentCommand::Proxy(_)) => namespaced(Stream, AGENTS),
             Self::Agent(
                 AgentCommand::Ls { .. }

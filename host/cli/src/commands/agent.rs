@@ -6,6 +6,7 @@ mod logs;
 mod proxy;
 pub(super) mod redeploy;
 mod rollback;
+mod runner;
 mod source;
 mod upgrade;
 
@@ -84,6 +85,7 @@ impl Session<'_> {
             AgentCommand::Apply(args) => self.apply_agent(args).await,
             AgentCommand::Rollback(args) => self.roll_back_agent(args).await,
             AgentCommand::Deployment(cmd) => self.deployment(cmd).await,
+            AgentCommand::InstallRunner(args) => self.install_runners(args).await,
             AgentCommand::Proxy(args) => self.proxy(args).await,
             AgentCommand::Rm { agent } => self.remove_agent(agent).await,
         }

@@ -12,7 +12,7 @@ use anyhow::Context as _;
 use quorate_node::{WitWorld, componentize};
 
 pub(super) use self::js::{
-    STARLINGMONKEY_RUNTIME, prepare_interpreter as prepare_js_interpreter,
+    STARLINGMONKEY_RUNTIME, node_path, prepare_interpreter as prepare_js_interpreter,
     write_starlingmonkey_runtime,
 };
 pub(super) use self::python::interpreter_arguments as python_interpreter_arguments;
@@ -131,12 +131,12 @@ fn wrap(module: &[u8], component: &Path) -> anyhow::Result<()> {
     write(component, componentize(module)?)
 }
 
-fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
+pub(super) fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
     fs::read(file).with_context(|| format!("cannot read {}", file.display()))
 }
 
 /// Writes a file, and creates its directory if necessary.
-pub(super) fn write(file: &Path, contents: impl AsRef<[u8]>) -> anyhow::Result<()> {
+pub(crate) fn write(file: &Path, contents: impl AsRef<[u8]>) -> anyhow::Result<()> {
     file.parent()
         .map_or(Ok(()), fs::create_dir_all)
         .and_then(|()| fs::write(file, contents))

@@ -1,8 +1,10 @@
 //! Plugin projects on disk: their templates, manifest and build tools. Needs no cluster.
 
 pub(crate) mod build;
+mod embedded;
 pub(crate) mod parts;
 pub(crate) mod project;
+pub(crate) mod runner;
 pub(crate) mod source;
 mod templates;
 mod tools;

@@ -52,6 +52,15 @@ pub(super) const ESBUILD: Tool =
 /// Standard APIs that QuickJS lacks, such as `URL`.
 pub(super) const CORE_JS: Tool =
     Tool { name: "core-js", version: "3.52.0", source: ToolSource::Npm(&[]) };
+/// Parses the code that the JavaScript runner gets.
+pub(super) const ACORN: Tool =
+    Tool { name: "acorn", version: "8.19.2", source: ToolSource::Npm(&[]) };
+/// Node's own formatting for `console.log`.
+pub(super) const NODE_INSPECT: Tool =
+    Tool { name: "node-inspect-extracted", version: "3.3.4", source: ToolSource::Npm(&[]) };
+/// Assembles WebAssembly's text format for a Python script.
+pub(super) const WASMTIME_PY: Tool =
+    Tool { name: "wasmtime", version: "51.0.0", source: ToolSource::PyPi };
 /// Compiles Python to a component that embeds CPython.
 pub(super) const COMPONENTIZE_PY: Tool =
     Tool { name: "componentize-py", version: "0.25.1", source: ToolSource::PyPi };

@@ -28,6 +28,7 @@ use crate::args::value::Choice;
 use crate::args::{Cli, Command};
 use crate::output::Format;
 use crate::plugin::project::{Lang, World};
+use crate::plugin::runner::Runner;
 
 /// An argument with one of these words in its id or its value's name holds a name.
 const NAME_WORDS: [&str; 14] = [
@@ -149,6 +150,7 @@ fn member(place: &str, arg: &Arg, text: &str) -> Option<String> {
         debug::<Profile>,
         debug::<QuotaFlag>,
         debug::<Role>,
+        debug::<Runner>,
         debug::<SimSlot>,
         debug::<Slot>,
         debug::<TaskStateArg>,

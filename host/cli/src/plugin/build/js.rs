@@ -104,7 +104,7 @@ pub(in crate::plugin) fn write_starlingmonkey_runtime(dir: &Path) -> anyhow::Res
 }
 
 /// Installs the tools, and returns the `NODE_PATH` with which Node.js finds them.
-fn node_path(tools: &[Tool]) -> anyhow::Result<OsString> {
+pub(in crate::plugin) fn node_path(tools: &[Tool]) -> anyhow::Result<OsString> {
     let folders = tools.iter().map(|tool| Ok(tool.install_dir()?.join("node_modules")));
     let folders = folders.collect::<anyhow::Result<Vec<_>>>()?;
     std::env::join_paths(folders).context("the cache directory's path contains a colon")

@@ -3,34 +3,27 @@
 //! The project's packaging script builds the interpreter, and knows everything else that is particular
 //! to the language. The folder is named after its files and tools, so each release has its own.
 
-use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::Context as _;
-use quorate_types::Digest;
 use serde::Serialize;
 
-use crate::plugin::build::{self, write};
+use crate::plugin::build;
+use crate::plugin::embedded::{self, Folder, JS, PYTHON};
 use crate::plugin::project::Lang;
 use crate::plugin::templates;
-use crate::plugin::tools::{COMPONENTIZE_PY, ESBUILD, STARLINGMONKEY, cache, program};
+use crate::plugin::tools::{COMPONENTIZE_PY, ESBUILD, STARLINGMONKEY, program};
 
-include!(concat!(env!("OUT_DIR"), "/interpreter_files.rs"));
-
-const WORKING: &str = include_str!("../../../../../wit/agent/working.wit");
-const TYPES: &str = include_str!("../../../../../wit/common/types.wit");
 const CORE: &str = include_str!("../../../../../wit/worker/core.wit");
+const TCP: &str = include_str!("../../../../../wit/worker/tcp.wit");
 /// No import needs a grant, so the component links with any grants.
 const WORLD: &str = "world agent {
   include quorate:runtime/http;
   import quorate:worker/core@0.1.0;
+  import quorate:worker/tcp@0.1.0;
   export working;
 }
 ";
-
-/// Exists once the project's files do.
-const WRITTEN: &str = ".written";
 
 /// A language in which a worker can be deployed from source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,37 +52,33 @@ pub(super) struct Componentize {
 impl Script {
     /// Writes the project and installs its tools, unless the cache has them.
     pub(super) fn prepare(language: Language) -> anyhow::Result<Self> {
-        let (lang, name, embedded) = match language {
+        let (lang, name, sources) = match language {
             Language::Python => (Lang::Python, "python", PYTHON),
             Language::Js => (Lang::Js, "js", JS),
         };
-        let interface = WORKING.split("world agent").next().unwrap_or(WORKING);
-        let mut files: Vec<(&str, String)> = vec![
-            ("wit/working.wit", format!("{interface}{WORLD}")),
-            ("wit/deps/common/types.wit", TYPES.to_owned()),
+        let mut files = embedded::agent_files(WORLD, sources);
+        files.extend([
             ("wit/deps/runtime/http.wit", templates::HTTP_WORLD.to_owned()),
             ("wit/deps/worker/core.wit", CORE.to_owned()),
-        ];
-        files.extend(embedded.iter().map(|(path, text)| (*path, (*text).to_owned())));
+            ("wit/deps/worker/tcp.wit", TCP.to_owned()),
+        ]);
 
         let tools = [COMPONENTIZE_PY, STARLINGMONKEY, ESBUILD];
         let inputs = (&files, templates::runtime(lang), build::STARLINGMONKEY_RUNTIME, tools);
-        let key = Digest::of(format!("{inputs:?}").as_bytes()).short();
-        let dir = cache()?.join("interpreters").join(format!("{name}-{key}"));
+        let folder = Folder::lock(&format!("interpreters/{name}"), &inputs)?;
+        let dir = &folder.dir;
 
-        let _lock = lock(&dir)?;
-        if !dir.join(WRITTEN).exists() {
-            files.iter().try_for_each(|(path, text)| write(&dir.join(path), text))?;
-            build::write_runtime(&dir, lang)?;
+        folder.fill(&files, || {
+            build::write_runtime(dir, lang)?;
             if language == Language::Js {
-                build::write_starlingmonkey_runtime(&dir)?;
+                build::write_starlingmonkey_runtime(dir)?;
             }
-            write(&dir.join(WRITTEN), "")?;
-        }
+            Ok(())
+        })?;
 
         match language {
-            Language::Python => Self::python(&dir),
-            Language::Js => Self::js(&dir),
+            Language::Python => Self::python(dir),
+            Language::Js => Self::js(dir),
         }
     }
 
@@ -111,14 +100,4 @@ impl Script {
         command.arg(dir.join("package.mjs")).env("NODE_PATH", build::prepare_js_interpreter(dir)?);
         Ok(Self { command, componentize: None })
     }
-}
-
-/// Keeps other commands out of the folder until the file is dropped.
-fn lock(dir: &Path) -> anyhow::Result<File> {
-    let locked = fs::create_dir_all(dir).and_then(|()| {
-        let file = File::create(dir.join(".lock"))?;
-        file.lock()?;
-        Ok(file)
-    });
-    locked.with_context(|| format!("cannot lock {}", dir.display()))
 }
