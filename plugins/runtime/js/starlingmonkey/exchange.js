@@ -14,6 +14,9 @@ const NOTHING = new Uint8Array();
 
 const encoder = new TextEncoder();
 
+/** An instance that runs many jobs makes `current` name the job and the step that are sending a request. */
+export const requestOrigin = { current: () => undefined };
+
 // A header is Latin-1.
 const toText = (bytes) => String.fromCharCode.apply(null, bytes);
 function toBytes(text) {
@@ -33,6 +36,9 @@ function toFields(headers) {
       throw new TypeError(`fetch failed: the header ${name} is invalid`);
     }
   }
+
+  const sender = requestOrigin.current();
+  if (sender) fields.append("quorate-origin", toBytes(sender));
   return fields;
 }
 

@@ -2,7 +2,8 @@
 
 import * as quorate from "../library/index.ts";
 import { hosting } from "../library/worker/hosting.ts";
-import { containStrays, currentJobId } from "../library/worker/strays.ts";
+import { containStrays, currentJobId, currentOrigin } from "../library/worker/strays.ts";
+import { requestOrigin } from "../target/runtime/starlingmonkey/exchange.js";
 import { HostedCore } from "./core.js";
 import { isRefusal } from "./errors.js";
 import { labelLines } from "./log.js";
@@ -10,6 +11,7 @@ import { loader, provided } from "./modules.js";
 
 provided.quorate = quorate;
 labelLines(currentJobId);
+requestOrigin.current = currentOrigin;
 
 function crash(error) {
   console.error("Uncaught", error);
