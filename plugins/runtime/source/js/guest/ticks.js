@@ -5,23 +5,33 @@ import { first } from "../target/runtime/starlingmonkey/event-loop.js";
 import { guard } from "./uncaught.js";
 
 const ticks = [];
-let isScheduled = false;
+// Whether something will run the ticks. A task of their own costs as much as dozens of ticks.
+let willRun = false;
 
 export const hasTicks = () => ticks.length > 0;
 
-export function runTicks() {
+function runTicks() {
   while (ticks.length > 0) ticks.shift()();
 }
 
 function runScheduled() {
-  isScheduled = false;
   runTicks();
+  willRun = false;
+}
+
+/** Runs a callback that `guard` has prepared, and then the ticks. */
+export function runWithTicks(guarded) {
+  const wouldRun = willRun;
+  willRun = true;
+  guarded();
+  runTicks();
+  willRun = wouldRun;
 }
 
 export function nextTick(callback, ...args) {
   ticks.push(guard(callback, args));
-  if (isScheduled) return;
+  if (willRun) return;
 
-  isScheduled = true;
+  willRun = true;
   first(runScheduled);
 }

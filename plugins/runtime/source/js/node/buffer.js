@@ -2,13 +2,14 @@
 
 import { Buffer } from "buffer/";
 
+import { addShortcuts } from "../guest/buffer-shortcuts.js";
 import { define } from "../guest/define.js";
 import { checkInteger, invalidType, withCode } from "../guest/errors.js";
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 const { from, concat } = Buffer;
-const { indexOf, lastIndexOf } = Buffer.prototype;
+const { copy, indexOf, lastIndexOf } = Buffer.prototype;
 
 function fromUnits(units) {
   let text = "";
@@ -139,6 +140,11 @@ Object.assign(Buffer.prototype, {
     return bytes.length;
   },
 
+  // The package returns a negative count if the end is 0, and the start is not.
+  copy(target, at, start, end) {
+    return Math.max(copy.call(this, target, at, start, end), 0);
+  },
+
   indexOf(value, offset, encoding) {
     if (typeof offset === "string") return this.indexOf(value, 0, offset);
     if (typeof value === "number") return Uint8Array.prototype.indexOf.call(this, value & 0xff, offset);
@@ -180,6 +186,7 @@ for (const name of ["from", "allocUnsafe", "allocUnsafeSlow", "compare"]) addCod
 for (const name of Object.keys(Buffer.prototype)) {
   if (/^(read|write.|fill|copy|compare|equals|swap)/.test(name)) addCodes(Buffer.prototype, name);
 }
+addShortcuts(Buffer);
 define(Buffer, { name: "Buffer" });
 
 export const isAscii = (data) => bytesOf(data).every((byte) => byte < 0x80);

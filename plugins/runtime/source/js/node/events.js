@@ -9,22 +9,32 @@ export const errorMonitor = Symbol("events.errorMonitor");
 export const captureRejectionSymbol = Symbol.for("nodejs.rejection");
 
 const { prototype } = Emitter;
-const { emit } = prototype;
 
 export function EventEmitter(options) {
   if (options?.captureRejections) throw refusal("the option captureRejections of EventEmitter");
   Emitter.call(this);
 }
 
-prototype.emit = function (type, ...args) {
-  if (type !== "error") return emit.call(this, type, ...args);
-
-  emit.call(this, errorMonitor, ...args);
-  const [error] = args;
-  if (error instanceof Error || this.listenerCount(type) > 0) return emit.call(this, type, ...args);
+function unhandled(error) {
+  if (error instanceof Error) return error;
 
   const shown = typeof error === "string" ? `'${error}'` : String(error);
-  throw Object.assign(withCode("ERR_UNHANDLED_ERROR", new Error(`Unhandled error. (${shown})`)), { context: error });
+  return Object.assign(withCode("ERR_UNHANDLED_ERROR", new Error(`Unhandled error. (${shown})`)), { context: error });
+}
+
+prototype.emit = function emit(type, ...args) {
+  if (type === "error") emit.call(this, errorMonitor, ...args);
+
+  // The package keeps a single listener without an array.
+  const listeners = this._events?.[type];
+  if (listeners === undefined) {
+    if (type === "error") throw unhandled(args[0]);
+    return false;
+  }
+
+  if (typeof listeners === "function") Reflect.apply(listeners, this, args);
+  else listeners.slice().forEach((listener) => Reflect.apply(listener, this, args));
+  return true;
 };
 
 // Listens to an emitter or an `EventTarget`, until the returned function is called.

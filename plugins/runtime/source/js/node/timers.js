@@ -1,5 +1,5 @@
 import { invalidType } from "../guest/errors.js";
-import { runTicks } from "../guest/ticks.js";
+import { runWithTicks } from "../guest/ticks.js";
 import { guard } from "../guest/uncaught.js";
 import { after, cancel, soon } from "../target/runtime/starlingmonkey/event-loop.js";
 
@@ -30,8 +30,7 @@ class Timeout {
     if (this.#repeats) this.refresh();
     else numbered.delete(this.#number);
 
-    this.#run();
-    runTicks();
+    runWithTicks(this.#run);
   };
 
   ref() {

@@ -88,3 +88,38 @@ export function searchingAndCopying({ sample }) {
     },
   );
 }
+
+/** What a binary protocol's parser calls, at and beyond the ends of a buffer that is part of a larger one. */
+export function parsing({ sample }) {
+  const part = (bytes) => Buffer.from(bytes).subarray(2, 10);
+
+  sample(
+    (random) => [random.bytes(12), random.pick(["Int16BE", "Int32BE", "UInt32BE"]), random.integer(-1, 8)],
+    (bytes, type, offset) => part(bytes)[`read${type}`](offset),
+  );
+  sample(
+    (random) => [random.pick([-1, 2 ** 31 - 1, 2 ** 31, -(2 ** 31), 70_000]), random.integer(-1, 6)],
+    (value, offset) => {
+      const whole = Buffer.alloc(12);
+      return [whole.subarray(2, 10).writeInt32BE(value, offset), whole];
+    },
+  );
+  sample(
+    (random) => [random.bytes(12), random.integer(-3, 10), random.integer(-3, 10)],
+    (bytes, start, end) => [part(bytes).slice(start, end), part(bytes).subarray(start), part(bytes).toString("utf-8", start, end)],
+  );
+  sample(
+    (random) => [random.bytes(12), random.integer(0, 9), random.integer(0, 7), random.integer(0, 10)],
+    (bytes, to, start, end) => {
+      const overlapping = part(bytes);
+      return [overlapping.copy(overlapping, to, start, end), overlapping];
+    },
+  );
+  sample(
+    (random) => [random.text(), random.integer(0, 9)],
+    (text, offset) => {
+      const whole = Buffer.alloc(12);
+      return [whole.subarray(2, 10).write(text, offset, "utf-8"), whole];
+    },
+  );
+}
