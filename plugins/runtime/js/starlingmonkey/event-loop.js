@@ -13,6 +13,8 @@ const ROUNDS_PER_POLL = 8;
 // left out for a while, so that many idle requests do not slow down each step of a busy one.
 const FEW_WAITS = 32;
 const REST_MS_PER_WAIT = 0.02;
+// A backlog may never end, as with a stream of messages. A closed connection needs only a few rounds.
+const BACKLOG_ROUNDS_MAX = 32;
 const RECEIVED_BYTES_MAX = 2 << 20;
 const DISPOSE = Symbol.dispose ?? Symbol.for("dispose");
 
@@ -26,7 +28,7 @@ let next = [];
 const urgent = [];
 // Ordered by their due time.
 const timers = [];
-// The callback for each pollable.
+// The task for each pollable.
 const waits = new Map();
 // The pollables that no poll of all has seen yet, and the time of the next such poll.
 const recent = new Set();
@@ -37,7 +39,10 @@ let alarm;
 let lastAlarmDue = 0;
 let busyRounds = 0;
 let isScheduled = false;
+let isClockRunning = false;
 
+// Without the `clock` grant, the clock stands still and a timer traps. Each reading is a call to the host.
+const hasClock = () => (isClockRunning ||= performance.now() > 0);
 const now = () => Math.max(performance.now(), lastAlarmDue);
 
 export const drop = (resource) => resource?.[DISPOSE]();
@@ -57,9 +62,9 @@ function schedule() {
   if (isScheduled) return;
   isScheduled = true;
 
-  // Without the `clock` grant, the clock stands still and a timer traps, but `fetch` must work. Reading
-  // a blob is the engine's only other task. It leaves 8 kB of garbage each time.
-  if (performance.now() > 0) engineTimeout(tick, 0);
+  // `fetch` must work without a clock. Reading a blob is the engine's only other task. It leaves 8 kB of
+  // garbage each time.
+  if (hasClock()) engineTimeout(tick, 0);
   else engineBlobStream.call(new Blob()).getReader().read().then(tick);
 }
 
@@ -110,13 +115,22 @@ function endWait(pollable) {
   drop(pollable);
 }
 
-/** Runs `run` once a pollable is ready, and drops the pollable. The result ends the wait early. */
-export function whenReady(pollable, run) {
-  waits.set(pollable, run);
+function beginWait(pollable, task) {
+  waits.set(pollable, task);
   recent.add(pollable);
   schedule();
-  return () => endWait(pollable);
+
+  return () => {
+    task.run = undefined;
+    endWait(pollable);
+  };
 }
+
+/** Runs `run` once a pollable is ready, and drops the pollable. The result ends the wait early. */
+export const whenReady = (pollable, run) => beginWait(pollable, { run, repeats: false });
+
+/** Runs `run` after each poll that finds a pollable ready. The result ends that, and drops the pollable. */
+export const wheneverReady = (pollable, run) => beginWait(pollable, { run, repeats: true });
 
 /** Waits for a pollable without running any task, and drops it. */
 export function blockUntil(pollable) {
@@ -130,9 +144,9 @@ function setAlarm(due) {
   alarm = { due, pollable: subscribeDuration(Math.ceil(Math.max(due - now(), 0) * 1e6)) };
 }
 
-function pollOnce() {
+function pollOnce(mayBlock) {
   const isFull = waits.size <= FEW_WAITS || now() >= fullPollDue;
-  const due = Math.min(next.length > 0 ? now() : Infinity, timers[0]?.due ?? Infinity, isFull ? Infinity : fullPollDue);
+  const due = Math.min(mayBlock ? Infinity : now(), timers[0]?.due ?? Infinity, isFull ? Infinity : fullPollDue);
   if (due < Infinity) setAlarm(due);
 
   const pollables = Array.from(isFull ? waits.keys() : recent);
@@ -147,24 +161,44 @@ function pollOnce() {
       alarm = undefined;
       drop(pollable);
     } else {
-      next.push({ run: waits.get(pollable) });
-      endWait(pollable);
+      const task = waits.get(pollable);
+      next.push(task);
+      if (!task.repeats) endWait(pollable);
     }
   }
 
   if (!isFull) return;
   recent.clear();
-  // Without the `clock` grant, no alarm could end the rest.
-  if (performance.now() > 0) fullPollDue = now() + waits.size * REST_MS_PER_WAIT;
+  // Without a clock, no alarm could end the rest.
+  if (waits.size > FEW_WAITS && hasClock()) fullPollDue = now() + waits.size * REST_MS_PER_WAIT;
+}
+
+/**
+ * Runs `run` once all that has happened since the loop last ran has been handled, with its consequences. The
+ * loop stands still between two calls of an export.
+ */
+export function afterBacklog(run, roundsLeft = BACKLOG_ROUNDS_MAX) {
+  const hasTasks = () => urgent.length + round.length + next.length > 0 || (timers.length > 0 && timers[0].due <= now());
+
+  if (waits.size > 0 && !hasTasks()) {
+    fullPollDue = 0;
+    pollOnce(false);
+  }
+
+  if (hasTasks() && roundsLeft > 0) soon(() => afterBacklog(run, roundsLeft - 1));
+  else run();
 }
 
 function beginRound() {
   const mayWait = waits.size > 0 || timers.length > 0;
-  if (mayWait && (next.length === 0 || ++busyRounds % ROUNDS_PER_POLL === 0)) pollOnce();
+  if (mayWait && (next.length === 0 || ++busyRounds % ROUNDS_PER_POLL === 0)) pollOnce(next.length === 0);
 
-  const time = now();
+  const time = timers.length > 0 ? now() : 0;
   while (timers.length > 0 && timers[0].due <= time) next.push(timers.shift());
-  [round, next] = [next, round];
+
+  const emptied = round;
+  round = next;
+  next = emptied;
 }
 
 function tick() {

@@ -5,7 +5,7 @@ import { configure, isIdle, receive, redact, send, subscribe } from "quorate:wor
 import { Dispatcher } from "../library/worker/dispatcher.ts";
 import { handlerSettings } from "../library/worker/handlers.ts";
 import { redaction } from "../library/workflow/cause.ts";
-import { countReceived, received, soon, whenReady } from "../target/runtime/starlingmonkey/event-loop.js";
+import { afterBacklog, countReceived, received, soon, whenReady } from "../target/runtime/starlingmonkey/event-loop.js";
 
 export class HostedCore {
   #dispatcher;
@@ -13,6 +13,7 @@ export class HostedCore {
   #leave;
   // Ends the wait for news early.
   #stopWaiting;
+  #wasIdle = false;
 
   constructor(handlers, logger) {
     configure(JSON.stringify({ handlers: handlerSettings(handlers) }), []);
@@ -36,15 +37,19 @@ export class HostedCore {
     return new Promise((resolve) => {
       this.#leave = (outcome) => {
         this.#leave = undefined;
+        this.#wasIdle = outcome.isIdle;
         resolve(outcome);
       };
-      this.#pump();
+
+      // A pool must learn that its server has closed a connection before a new job asks for that one.
+      if (this.#wasIdle) afterBacklog(this.#pump);
+      else this.#pump();
     });
   }
 
   // No handler holds the stack here, so the instance can always take more jobs.
   #pump = () => {
-    // A poll may have found the core ready just before `send` ended the wait.
+    // Several tasks may be on their way here.
     this.#stopWaiting?.();
     this.#stopWaiting = undefined;
     if (!this.#leave) return;
