@@ -20,7 +20,7 @@ import { nodeShapes } from "./packaging/shapes.mjs";
 import { Source } from "./packaging/source.mjs";
 
 const [entry, out] = process.argv.slice(2).map((given) => path.resolve(given));
-const { cache, cwd, variables } = JSON.parse(fs.readFileSync(path.join(out, "request.json"), "utf8"));
+const { cache, cwd, tcp, variables } = JSON.parse(fs.readFileSync(path.join(out, "request.json"), "utf8"));
 // The user's code runs in this process, and gets another `process.exit`.
 const exit = process.exit.bind(process);
 const watched = new Set([entry, ...["package.json", "tsconfig.json"].map((file) => path.resolve(file)).filter(fs.existsSync)]);
@@ -43,7 +43,7 @@ async function packageWorker() {
   const [interpreter, layer] = await Promise.all([buildInterpreter(), building]);
   const folders = { app: path.join(out, "app"), quorate: layer };
   return {
-    ...(await describeWorker(path.basename(entry), { folders, library, shapes, variables })),
+    ...(await describeWorker(path.basename(entry), { folders, library, shapes, tcp, variables })),
     uses_client: usesClient || packages?.usesClient === true,
     interpreter,
     packages: layer,

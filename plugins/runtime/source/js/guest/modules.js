@@ -13,6 +13,7 @@ import { refusal } from "./errors.js";
 import { Loader } from "./loader.js";
 import { shapes } from "./namespaces.js";
 import { readFile } from "./sandbox.js";
+import * as tcp from "./tcp.js";
 import { addPropertyTables } from "./unicode.js";
 
 export const provided = {
@@ -24,7 +25,7 @@ export const provided = {
   "node:timers": timers,
   "node:timers/promises": timersPromises,
   "node:util": util,
-  engine: { Exchange, subtle: crypto.subtle },
+  engine: { Exchange, subtle: crypto.subtle, tcp },
 };
 
 function evaluate(text) {

@@ -10,6 +10,7 @@ import { Loader } from "../guest/loader.js";
 import { offline } from "./library.mjs";
 import { SNAPSHOT_MODULES } from "./modules.mjs";
 import { Refusal } from "./refusal.mjs";
+import { handleFor } from "./tcp.mjs";
 
 // A timer keeps a program alive that will never call `run`.
 const LOAD_MS_MAX = 30_000;
@@ -31,9 +32,9 @@ const WITHOUT_EFFECT = {
 
 // The modules of the snapshot are those of this Node.js. The others are the sandbox's, so whatever they
 // refuse while the code loads is refused here.
-async function loaderFor({ folders, library, shapes }) {
+async function loaderFor({ folders, library, shapes, tcp }, isLoading) {
   const engine = { Exchange: function () { offline(); }, subtle: crypto.subtle };
-  const provided = { quorate: library.quorate, engine };
+  const provided = { quorate: library.quorate, engine, "net/handle": { Handle: handleFor(tcp, isLoading) } };
   for (const name of SNAPSHOT_MODULES) provided[name] = await import(name);
 
   function readFile(place) {
@@ -58,7 +59,8 @@ function withOwnLines(error, loader) {
 
 async function collectWorkers(name, surroundings) {
   const { hosting } = surroundings.library;
-  const loader = await loaderFor(surroundings);
+  const workers = [];
+  const loader = await loaderFor(surroundings, () => workers.length === 0);
 
   await import("../guest/reflection.js");
   // The bundler's frames lie between those of the user's files.
@@ -68,7 +70,6 @@ async function collectWorkers(name, surroundings) {
   process.env.QUORATE_URL = "http://quorate.internal";
   globalThis.fetch = async () => offline();
 
-  const workers = [];
   await new Promise((resolve, reject) => {
     const fail = (error) => reject(new Refusal(`cannot load ${name}: ${withOwnLines(error, loader)}`));
     const giveUp = () => reject(new Refusal(`${name} does not run a worker; end it with \`await worker.run()\``));
@@ -89,7 +90,7 @@ async function collectWorkers(name, surroundings) {
 
 /**
  * Returns the description of the worker that the file `name` runs. `surroundings` has the `folders` behind
- * /app and /quorate, the `library`, the `shapes` of Node.js, and the deployment's `variables`.
+ * /app and /quorate, the `library`, the `shapes` of Node.js, and the deployment's `variables` and `tcp` rules.
  */
 export async function describeWorker(name, surroundings) {
   const workers = await collectWorkers(name, surroundings);

@@ -11,7 +11,7 @@ export const RUN_OUTSIDE = "or run this file as an external worker";
 export const AI_ENTRY = path.join(INTERPRETER, "library/ai/index.ts");
 
 // These let a package load, and read the files that came with it. They would not serve the user's code.
-const ONLY_FOR_PACKAGES = ["node:fs", "node:fs/promises", "node:tls"];
+const ONLY_FOR_PACKAGES = ["node:dns", "node:fs", "node:fs/promises"];
 const OFFERED = [...SNAPSHOT_MODULES, ...LAYER_MODULES].filter((name) => !ONLY_FOR_PACKAGES.includes(name));
 
 // The loader's name for an import, if it has one. `undici` is the `fetch` of Node.js, on top of sockets.

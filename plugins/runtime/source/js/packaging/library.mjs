@@ -7,7 +7,7 @@ import { esbuild, INTERPRETER } from "./places.mjs";
 
 export function offline() {
   const advice = "move the request into a handler";
-  throw new Error(`a deploy runs the code up to run() without a network; ${advice}`);
+  throw new Error(`a deploy runs the code up to run() without HTTP; ${advice}`);
 }
 
 const NO_HTTP = { Agent: class { destroy() {} }, request: offline };

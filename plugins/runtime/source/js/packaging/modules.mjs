@@ -17,7 +17,7 @@ export const SNAPSHOT_MODULES = namesIn(path.join(INTERPRETER, "node"));
 export const LAYER_MODULES = namesIn(path.join(INTERPRETER, "modules/node"));
 
 // The modules that a module asks the loader for only when it needs them.
-const LOADED_LAZILY = { "node:crypto": ["crypto/asymmetric", "crypto/subtle"] };
+const LOADED_LAZILY = { "node:crypto": ["crypto/asymmetric", "crypto/subtle"], "node:tls": ["node:crypto"] };
 
 let digest;
 
@@ -30,7 +30,7 @@ const otherModules = {
   setup(build) {
     build.onResolve({ filter: /^[^.]/ }, ({ path: name, kind }) => {
       if (kind === "entry-point") return undefined;
-      if (/^(sandbox|engine|intl\/.*)$/.test(name)) return { path: name, external: true };
+      if (/^(sandbox|engine|net\/handle|intl\/.*)$/.test(name)) return { path: name, external: true };
 
       const builtin = name.replace(/^(process|util)\/$/, "$1");
       return isBuiltin(builtin) ? { path: builtin.replace(/^(node:)?/, "node:"), external: true } : undefined;

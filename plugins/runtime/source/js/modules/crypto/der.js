@@ -1,13 +1,14 @@
-// As much of ASN.1's DER and of PEM as the formats of keys need.
+// As much of ASN.1's DER and of PEM as the formats of keys and certificates need.
 
 import { fromInteger } from "./bytes.js";
 
 export const TAGS = { integer: 0x02, bits: 0x03, octets: 0x04, null: 0x05, oid: 0x06, sequence: 0x30, first: 0xa0, second: 0xa1 };
 
-/** Returns the `tag` and the `content` of each value in these bytes. */
+/** Returns the `tag`, the `content` and the `whole` of each value in these bytes. */
 export function readValues(bytes) {
   const values = [];
   for (let at = 0; at < bytes.length; ) {
+    const start = at;
     const tag = bytes[at++];
     let length = bytes[at++];
     if (length > 0x7f) {
@@ -17,7 +18,7 @@ export function readValues(bytes) {
     }
 
     if (!(at + length <= bytes.length)) throw new RangeError("the value is incomplete");
-    values.push({ tag, content: bytes.subarray(at, at + length) });
+    values.push({ tag, content: bytes.subarray(at, at + length), whole: bytes.subarray(start, at + length) });
     at += length;
   }
   return values;

@@ -1,16 +1,15 @@
-// The sandbox has no sockets, so only the checks of addresses are here.
+// Outgoing connections. Nothing can listen, so there is no `Server`.
 
-const OCTET = "(25[0-5]|2[0-4]\\d|1\\d\\d|[1-9]?\\d)";
-const IPV4 = new RegExp(`^(${OCTET}\\.){3}${OCTET}$`);
+import { readArguments } from "../net/arguments.js";
+import { Socket } from "../net/socket.js";
 
-export const isIPv4 = (text) => IPV4.test(text);
+export { isIP, isIPv4, isIPv6 } from "../net/addresses.js";
 
-export function isIPv6(text) {
-  const [, address] = /^([\da-f:.]+)(%[\da-z.:-]+)?$/i.exec(text) ?? [];
-  return address !== undefined && URL.canParse(`http://[${address}]`);
+export function connect(...args) {
+  const { options, listener } = readArguments(args);
+  const socket = new Socket(options);
+  if (options.timeout) socket.setTimeout(options.timeout);
+  return socket.connect(options, listener);
 }
 
-export function isIP(text) {
-  if (isIPv4(text)) return 4;
-  return isIPv6(text) ? 6 : 0;
-}
+export { connect as createConnection, Socket, Socket as Stream };

@@ -1,13 +1,17 @@
-// The sandbox has no sockets. Packages such as `got` still make one as they load, to look at its insides.
+// TLS as a client. The node does the handshake and the encryption.
 
-import { Duplex } from "node:stream";
+import { readArguments } from "../net/arguments.js";
+import { SecureContext } from "../tls/context.js";
+import { TLSSocket } from "../tls/socket.js";
 
-import { refusing } from "../../guest/shapes.js";
+export { checkServerIdentity } from "../tls/identity.js";
+export { SecureContext, TLSSocket };
 
-const refuse = refusing("sockets");
+export const createSecureContext = (options) => new SecureContext(options);
 
-export class TLSSocket extends Duplex {
-  _handle = { _parentWrap: { constructor: refuse } };
+export function connect(...args) {
+  const { options, listener } = readArguments(args);
+  const socket = new TLSSocket(options.socket, options);
+  if (listener) socket.once("secureConnect", listener);
+  return socket._begin(options);
 }
-
-Object.assign(TLSSocket.prototype, { _read: refuse, _write: refuse, connect: refuse });
