@@ -11,7 +11,7 @@ from typing import Any
 from . import wire
 from .event_loop import suspend
 from .exchange import CHUNK_BYTES, CONNECT_ERRORS, NO_PROXIES, ConnectTimeoutError, Exchange
-from .tls import NO_CLIENT_CERTIFICATES, SSLCertVerificationError, SSLError
+from .tls import NO_CLIENT_CERTIFICATES, SSLCertVerificationError, SSLError, has_identity
 
 HEAD_BYTES_MAX = 1 << 20
 
@@ -132,7 +132,7 @@ def adapt_aiohttp(aiohttp: Any) -> None:
 
         if request.proxy:
             raise wrap(OSError(errno.ENOTSUP, NO_PROXIES))
-        if self._get_fingerprint(request):
+        if self._get_fingerprint(request) or has_identity(self._get_ssl_context(request)):
             raise wrap(SSLError(errno.ENOTSUP, NO_CLIENT_CERTIFICATES))
 
         protocol = self._factory()

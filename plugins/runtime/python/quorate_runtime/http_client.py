@@ -14,7 +14,7 @@ from typing import Any
 from . import wire
 from .event_loop import block
 from .exchange import CONNECT_ERRORS, CUT, NO_PROXIES, Exchange, run
-from .tls import NO_CLIENT_CERTIFICATES, SSLError
+from .tls import NO_CLIENT_CERTIFICATES, SSLError, has_identity
 
 
 class IncompleteRead(BaseIncompleteRead):
@@ -153,6 +153,8 @@ class Reader(io.RawIOBase):
 def adapt_http_client(client: Any) -> None:
     def connect(self: Any) -> None:
         scheme = "https" if isinstance(self, client.HTTPSConnection) else "http"
+        if scheme == "https" and has_identity(self._context):
+            raise SSLError(NO_CLIENT_CERTIFICATES)
         self.sock = Socket(self, scheme, lambda error: error)
 
     client.HTTPConnection.connect = client.HTTPSConnection.connect = connect
@@ -184,7 +186,9 @@ def adapt_urllib3(urllib3: Any) -> None:
             return urllib3.exceptions.NewConnectionError(self, str(error))
 
         is_https = isinstance(self, connection.HTTPSConnection)
-        if is_https and (self.cert_file or self.assert_fingerprint):
+        if is_https and (
+            self.cert_file or self.assert_fingerprint or has_identity(self.ssl_context)
+        ):
             raise SSLError(NO_CLIENT_CERTIFICATES)
         self.sock = Socket(self, "https" if is_https else "http", wrap)
         self.is_verified = is_https

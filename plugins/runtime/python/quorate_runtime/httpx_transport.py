@@ -16,8 +16,7 @@ from .exchange import (
     create_request,
     run,
 )
-from .stdlib import NO_SOCKETS
-from .tls import NO_CLIENT_CERTIFICATES
+from .tls import NO_CLIENT_CERTIFICATES, has_identity
 
 
 @contextmanager
@@ -108,9 +107,9 @@ def adapt_httpx(library: Any) -> None:
     def init(self: Any, verify: Any = True, cert: Any = None, *_args: Any, **options: Any) -> None:
         # A client creates transports that it may never use, so only a request fails.
         self.unsupported = (
-            (cert and NO_CLIENT_CERTIFICATES)
+            ((cert or has_identity(verify)) and NO_CLIENT_CERTIFICATES)
             or (options.get("proxy") and NO_PROXIES)
-            or (options.get("uds") and NO_SOCKETS)
+            or (options.get("uds") and "the sandbox has no Unix sockets")
         )
 
     def handle_request(self: Any, request: Any) -> Any:

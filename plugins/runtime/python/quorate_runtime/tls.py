@@ -22,7 +22,8 @@ PROTOCOL_TLS_CLIENT, PROTOCOL_TLS_SERVER = range(16, 18)
 PROTO_MINIMUM_SUPPORTED, PROTO_MAXIMUM_SUPPORTED = range(-2, 0)
 PROTO_SSLv3, PROTO_TLSv1, PROTO_TLSv1_1, PROTO_TLSv1_2, PROTO_TLSv1_3 = range(0x300, 0x305)
 OP_ALL = OP_NO_SSLv2 = OP_NO_SSLv3 = OP_NO_TLSv1 = OP_NO_TLSv1_1 = 0
-OP_NO_TLSv1_2 = OP_NO_TLSv1_3 = OP_NO_COMPRESSION = OP_NO_TICKET = OP_NO_RENEGOTIATION = 0
+OP_NO_TLSv1_2, OP_NO_TLSv1_3 = 1 << 27, 1 << 29
+OP_NO_COMPRESSION = OP_NO_TICKET = OP_NO_RENEGOTIATION = 0
 OP_CIPHER_SERVER_PREFERENCE = OP_IGNORE_UNEXPECTED_EOF = OP_LEGACY_SERVER_CONNECT = 0
 VERIFY_DEFAULT = VERIFY_X509_PARTIAL_CHAIN = VERIFY_X509_STRICT = VERIFY_X509_TRUSTED_FIRST = 0
 SSL_ERROR_SSL, SSL_ERROR_WANT_READ, SSL_ERROR_WANT_WRITE, SSL_ERROR_WANT_X509_LOOKUP = range(1, 5)
@@ -30,13 +31,23 @@ SSL_ERROR_SYSCALL, SSL_ERROR_ZERO_RETURN, SSL_ERROR_WANT_CONNECT, SSL_ERROR_EOF 
 HOSTFLAG_NEVER_CHECK_SUBJECT = 0x20
 ENCODING_PEM, ENCODING_DER = range(1, 3)
 
-NO_CLIENT_CERTIFICATES = "the node does TLS, so the sandbox cannot present or pin a certificate"
+NO_CLIENT_CERTIFICATES = (
+    "the node sends HTTP requests, so the sandbox cannot present or pin a certificate in them"
+)
 
 
-class SSLError(OSError): ...
+class SSLError(OSError):
+    library = "SSL"
+    reason: str | None = None
+
+    def __str__(self) -> str:
+        return self.strerror or super().__str__()
 
 
-class SSLCertVerificationError(SSLError, ValueError): ...
+class SSLCertVerificationError(SSLError, ValueError):
+    # OpenSSL's code for an unspecified error.
+    verify_code = 1
+    verify_message = "certificate verify failed"
 
 
 class SSLEOFError(SSLError): ...
@@ -61,6 +72,11 @@ class SSLSession: ...
 
 
 def ignore(*_args: object, **_options: object) -> None: ...
+
+
+def has_identity(context: object) -> bool:
+    """Whether an argument is a context with a client certificate."""
+    return isinstance(context, _SSLContext) and context._identity is not None
 
 
 def txt2obj(oid: str, name: bool = False) -> tuple[int, str, str, str]:
@@ -93,6 +109,8 @@ class _SSLContext:
 
     post_handshake_auth = keylog_filename = None
     _host_flags = 0
+    # The client's certificate and key, in a subclass that can present them on TCP connections.
+    _identity: str | None = None
     load_verify_locations = set_default_verify_paths = set_ciphers = _set_alpn_protocols = ignore
     _wrap_socket = _wrap_bio = deny_socket
 
