@@ -159,7 +159,8 @@ class Libraries(NodeTest):
         for expression, pattern in {
             "load('tiktoken')": "sandbox lacks the package `tiktoken .*no wheel",
             "load('numpy').seterr(all='raise')": "floating-point errors in the sandbox",
-            "load('socket').socket()": "no sockets in the sandbox",
+            "load('socket').create_server(('', 0))": "the sandbox cannot listen",
+            "load('socket').create_connection(('localhost', 9))": "--tcp localhost:9",
             "os.fork()": "'fork'; the sandbox has no processes",
             "load('subprocess').run(['true'])": "the sandbox has no processes",
             "load('lzma')": "the sandbox's Python has no module `lzma`",

@@ -26,6 +26,9 @@ CHUNK_BYTES = 64 << 10
 REASONS = {status.value: status.phrase.encode() for status in HTTPStatus}
 NO_PROXIES = "code in the sandbox cannot choose a proxy; the node's configuration does"
 
+# An instance that runs many jobs makes this name the job and the step that are sending a request.
+origin: Callable[[], bytes | None] = lambda: None
+
 
 class ConnectTimeoutError(TimeoutError): ...
 
@@ -106,6 +109,8 @@ def create_request(
             # The node owns the connection, and sets headers such as `Host` itself.
             if not isinstance(error.value, types.HeaderError_Forbidden):
                 raise OSError(errno.EINVAL, f"invalid header {name!r}") from None
+    if sender := origin():
+        fields.append("quorate-origin", sender)
 
     request = types.OutgoingRequest(fields)
     try:

@@ -5,7 +5,7 @@ import os
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -75,11 +75,13 @@ class Interpreter:
         arguments: Mapping[str, object],
         readable: Mapping[str, Path] | None = None,
         writable: Mapping[str, Path] | None = None,
-        hosts: Sequence[str] = (),
+        *,
+        is_online: bool = False,
     ) -> tuple[Any, str]:
         """Returns the answer to a job of `quorate_sandbox.tools`, and what the job has printed.
 
-        The folders are listed by their paths in the sandbox.
+        The folders are listed by their paths in the sandbox. A job that `is_online` may reach the
+        deployment's hosts.
         """
         with tempfile.TemporaryDirectory() as scratch:
             exchange = Path(scratch)
@@ -90,7 +92,9 @@ class Interpreter:
             line = [str(self._request.quorate), "plugin", "interpret", str(self.component)]
             line += [f"--folder={host}:{guest}" for guest, host in (readable or {}).items()]
             line += [f"--folder={host}:{guest}:rw" for guest, host in writable.items()]
-            line += [f"--http={host}" for host in hosts]
+            if is_online:
+                line += [f"--http={host}" for host in self._request.http]
+                line += [f"--tcp={rule}" for rule in self._request.tcp]
             subprocess.run(line, stdin=subprocess.DEVNULL, check=False)
 
             output = (exchange / "output.txt").read_text("utf-8", "replace")

@@ -41,7 +41,7 @@ def describe(
             copy(sources, offered, Path(app))
             readable = {APP: Path(app), LAYER: packages}
             writable = {"/tmp": Path(temporary)}
-            answer, output = interpreter.run("load", arguments, readable, writable, request.http)
+            answer, output = interpreter.run("load", arguments, readable, writable, is_online=True)
 
         opened = set(map(Path, answer["opened"]))
         for name in sorted(opened & offered):

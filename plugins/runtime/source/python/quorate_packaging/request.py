@@ -23,6 +23,7 @@ class Request:
     cwd: Path
     variables: dict[str, str]
     http: list[str]
+    tcp: list[str]
     componentize: Componentize
 
     @classmethod
@@ -30,7 +31,8 @@ class Request:
         fields = json.loads(file.read_bytes())
         paths = (Path(fields[name]) for name in ("quorate", "cache", "cwd"))
         quorate, cache, cwd = paths
-        return cls(quorate, cache, cwd, fields["variables"], fields["http"], fields["componentize"])
+        others = (fields[name] for name in ("variables", "http", "tcp", "componentize"))
+        return cls(quorate, cache, cwd, *others)
 
     @cached_property
     def version(self) -> str:

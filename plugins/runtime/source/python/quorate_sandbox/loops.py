@@ -9,6 +9,7 @@ from typing import Any
 
 from quorate_runtime.event_loop import Args, EventLoop, Watch
 
+from .tcp.transports import SocketLoop
 from .waits import current_job
 
 
@@ -25,7 +26,7 @@ class _JobWatch(Watch):
         super().end(is_ready)
 
 
-class Loop(EventLoop):
+class Loop(SocketLoop):
     # The base class has these queues.
     _ready: Any
     _scheduled: list[Any]

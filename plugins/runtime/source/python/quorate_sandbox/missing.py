@@ -17,9 +17,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from types import ModuleType
-from typing import Any, NoReturn
-
-from quorate_runtime.stdlib import deny_socket
+from typing import NoReturn
 
 from .places import LAYER, LEFT_OUT
 
@@ -47,7 +45,7 @@ _LACKING = {
     os: "processes, pipes, users or terminals",
     select: "way to wait for descriptors but `select` and `poll`",
     signal: "signals from outside",
-    socket: "sockets",
+    socket: "sockets other than outgoing TCP",
     time: "threads or other clocks",
 }
 
@@ -62,11 +60,8 @@ def install() -> None:
     sys.meta_path.append(_Refuser())
 
     replaced: list[tuple[object, str, object]] = [
-        (socket.socket, "__init__", _create_socket),
         (subprocess.Popen, "__init__", _deny_process),
         (asyncio.BaseEventLoop, "_make_subprocess_transport", _deny_process),
-        (asyncio.BaseEventLoop, "add_reader", deny_socket),
-        (asyncio.BaseEventLoop, "add_writer", deny_socket),
         (tempfile, "_get_default_tempdir", _temporary_folder),
     ]
     for owner, name, value in replaced:
@@ -80,12 +75,6 @@ def _explaining(module: ModuleType, lacked: str) -> Callable[[str], NoReturn]:
         raise AttributeError(message, name=name, obj=module)
 
     return explain
-
-
-def _create_socket(new: Any, *_args: object, **_options: object) -> NoReturn:
-    new._io_refs = 0
-    new._closed = True
-    deny_socket()
 
 
 def _deny_process(*_args: object, **_options: object) -> NoReturn:

@@ -14,6 +14,8 @@ from quorate import Job
 from quorate._execution import Execution, Served, core_settings
 from quorate._layer import Layer
 from quorate._link import Json, Leash, Platform
+from quorate._workflow.context import current_try
+from quorate_runtime import exchange
 
 from . import output, threads
 from .scheduler import scheduler
@@ -31,6 +33,7 @@ class Core:
         plain = [capability for capability, one in served.items() if not one.is_async]
         core.configure(json.dumps(core_settings(served, None)), plain)
         self._layer = Layer(self, _Sandbox(), scheduler.handlers, partial(_Execution, served))
+        exchange.origin = _origin
 
     def send(self, messages: str, data: bytes) -> None:
         core.send(messages, data)
@@ -72,7 +75,7 @@ class _Execution(Execution):
 
     def __init__(self, served: Mapping[str, Served], layer: Layer, start: Json) -> None:
         super().__init__(served, layer, start)
-        self._state = JobState(start["id"], lambda: self.awaits_core)
+        self._state = JobState(start["id"], lambda: self.awaits_core, start["job"])
 
     def on_news(self, news: Json, data: bytes) -> None:
         if news["type"] == "stop":
@@ -111,6 +114,14 @@ class _Sandbox(Platform):
     def redact(self, cause: str) -> str | None:
         redacted: str | None = core.redact(cause)
         return redacted
+
+
+def _origin() -> bytes | None:
+    """Tells the node to which trace and step a request belongs."""
+    if (job := current_job.get().number) is None:
+        return None
+    this_try = current_try.get()
+    return b"%d/%d" % (job, this_try.id) if this_try else b"%d" % job
 
 
 def _run_leashed(target: Callable[[], object], leash: Leash) -> None:

@@ -6,7 +6,9 @@ from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from typing import Any, Protocol
 
-from quorate_runtime.event_loop import ready_among
+from wit_world.imports import runtime_monotonic_clock, runtime_poll
+
+from quorate_runtime.event_loop import nanoseconds, ready_among
 
 from .waits import Wait, Watching
 
@@ -41,6 +43,9 @@ class Poller:
         self._interval = _INTERVAL
         # The instance's start, plus the seconds that it has waited since.
         self._busy_since = 0.0
+        # The timer of `await_only`, which serves many calls.
+        self._timer: Any = None
+        self._timer_due = -math.inf
 
     def busy_time(self) -> float:
         """Stands for the processor time. The C library counts that from the interpreter's build."""
@@ -51,6 +56,19 @@ class Poller:
 
     def is_due(self, now: float) -> bool:
         return now >= self.polled_at + self._interval
+
+    def await_only(self, pollables: list[Any], until: float) -> bool:
+        """Returns whether one of the pollables was ready in time."""
+        now = time.monotonic()
+        if now >= until:
+            return False
+        if until != self._timer_due:
+            self._timer = runtime_monotonic_clock.subscribe_duration(nanoseconds(until - now))
+            self._timer_due = until
+
+        ready = runtime_poll.poll([*pollables, self._timer])
+        self._busy_since += time.monotonic() - now
+        return len(pollables) not in ready
 
     def poll(self, loops: Iterable[Watching], waits: Sequence[Wait], timeout: float) -> None:
         # An `async` handler that blocks keeps its loop from sending these.

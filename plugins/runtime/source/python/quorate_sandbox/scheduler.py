@@ -14,6 +14,10 @@ the other has ended. To keep that rare, a wait calls only these threads of its o
 It calls a thread of another job, so that the two overlap, if that can do no more than delay the
 buried threads: none of them holds a lock, or could go on already. The delay does not count against
 their timeouts.
+
+A thread that has sent on a TCP connection counts as holding a lock, since it may have the last
+connection of a pool, or a lock in the server. An `async` handler that blocks could need those too,
+so the handlers' loop pauses while such a thread waits for its connection, up to a limit.
 """
 
 import contextvars
@@ -21,10 +25,21 @@ import math
 import sys
 import time
 from collections.abc import Callable
+from typing import Any
 
 from .loops import Loop, SharedLoop, outside_running_loop
 from .polling import Poller
-from .waits import Awaited, Deadlock, JobState, Role, ThreadState, Unwound, Wait, current_job
+from .waits import (
+    NO_JOB,
+    Awaited,
+    Deadlock,
+    JobState,
+    Role,
+    ThreadState,
+    Unwound,
+    Wait,
+    current_job,
+)
 
 _WAITS_MAX = 32
 # The frames that a buried thread keeps on the stack, and that must not count against the others.
@@ -50,6 +65,10 @@ _LEFTOVER_GRACE = 2.0
 # Once jobs have held each other up for this many seconds on end, the instance stops sharing.
 _HELD_UP_MAX = 1.0
 _UNSHARED_PERIOD = 600.0
+# Seconds, from a thread's first use of a connection, for which its waits pause the handlers' loop.
+# The longer time applies if the thread holds a lock, or if handlers are known to block on connections.
+_PAUSE = 0.25
+_PAUSE_IF_CONTENDED = 10.0
 
 _ADVICE = "The sandbox runs threads one after another; use asyncio for work that has to overlap"
 
@@ -72,6 +91,7 @@ class Scheduler:
         self._excused_at = 0.0
         self._held_up = 0.0
         self._unshared_until = -math.inf
+        self._do_handlers_block = False
 
     @property
     def is_stack_free(self) -> bool:
@@ -116,6 +136,46 @@ class Scheduler:
         finally:
             del self._waits[depth:]
             self.current = wait.thread
+
+    def await_briefly(self, pollables: list[Any], deadline: float) -> bool:
+        """Waits for a connection without running anything else, which costs far less than `wait`.
+
+        Returns false once the others are due.
+        """
+        if self.current is self.main_thread and current_job.get() is not NO_JOB:
+            self._do_handlers_block = True
+
+        until = self.poller.polled_at + _BREATH_INTERVAL
+        return until <= deadline and self.poller.await_only(pollables, until)
+
+    def await_connection(self, wait: Wait) -> bool:
+        """Like `wait`."""
+        thread = self.current
+        if thread.role is not Role.LOOP and not self.handlers.is_busy:
+            thread.use_connection()
+            pause = _PAUSE_IF_CONTENDED if thread.locks or self._do_handlers_block else _PAUSE
+            self._wait_without_handlers(wait, thread.connected_since + pause)
+        is_met = self.wait(wait)
+
+        # A thread whose answers are always there in time would otherwise never be ended.
+        if self._must_unwind(wait, time.monotonic()):
+            raise Unwound
+        return is_met
+
+    def _wait_without_handlers(self, wait: Wait, until: float) -> None:
+        if time.monotonic() >= until:
+            return
+        job = self.current.job
+
+        def may_resume() -> bool:
+            # A stopped handler needs its loop in order to end.
+            return wait.is_met() or job.stopped_at < math.inf
+
+        self.handlers.is_busy = True
+        try:
+            self.wait(Wait(wait.awaited, may_resume, min(wait.deadline, until), loop=wait.loop))
+        finally:
+            self.handlers.is_busy = False
 
     def breathe(self, loop: Loop) -> None:
         """Lets the library send and receive now and then, for code that computes without waiting."""
@@ -237,7 +297,8 @@ class Scheduler:
 
         for one in self._waits:
             thread = one.thread
-            if thread.role is Role.LOOP or thread.locks or one.could_end(now):
+            is_holding = thread.locks or thread.connected_since < math.inf
+            if thread.role is Role.LOOP or is_holding or one.could_end(now):
                 return None
 
         on_stack = {one.job for one in self._waits}

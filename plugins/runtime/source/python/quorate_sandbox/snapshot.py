@@ -30,7 +30,9 @@ def adapt() -> None:
     hooks.install(_ADAPTERS)
 
     from . import keys, library, missing, native, nesting, threads, timezones, transport
+    from .tcp import modules
 
+    modules.install()
     threads.install()
     timezones.install()
     keys.install()

@@ -45,6 +45,8 @@ class JobState:
     id: str | None
     # Whether the core can end a wait of the handler without any step ending first.
     awaits_core: Callable[[], bool] = lambda: False
+    # The core's number for it.
+    number: int | None = None
     # The HTTP streams for which its tasks wait.
     requests: int = 0
     stopped_at: float = math.inf
@@ -72,10 +74,16 @@ class ThreadState:
     locks: int = 0
     # Since when a thread below this one could have gone on.
     buries_since: float = math.inf
+    # Since when it may hold a connection of a pool, or a lock in a server.
+    connected_since: float = math.inf
+
+    def use_connection(self) -> None:
+        if self.connected_since == math.inf:
+            self.connected_since = time.monotonic()
 
 
 class Watching(Protocol):
-    """An event loop."""
+    """An event loop, or the connections for which a thread waits."""
 
     watches: set[Any]
 
