@@ -210,4 +210,5 @@ async def main() -> None:
         print(row, flush=True)
 
 
-asyncio.run(main())
+if __name__ == "__main__":
+    asyncio.run(main())
