@@ -11,6 +11,7 @@ use wasmtime::StoreContextMut;
 use wasmtime::component::{LinkerInstance, Resource, ResourceType};
 use wasmtime_wasi::p2::bindings::sockets::network::{ErrorCode, IpAddress};
 use wasmtime_wasi::p2::{Pollable, subscribe};
+use wasmtime_wasi::runtime::spawn;
 
 use super::sockets::error_code;
 use super::unread_network::UnreadNetwork;
@@ -81,10 +82,13 @@ fn resolve_addresses(
     let state = store.data_mut();
     let mut lookup = Lookup::Running(Box::pin(Arc::clone(&state.network).resolve(name)));
 
-    // This starts the query, and leaves no overlong name in the table.
+    // A refusal comes at once, and leaves no overlong name in the table.
     lookup.ready().now_or_never();
-    if let Lookup::Failed(code) = lookup {
-        return Ok((Err(code),));
-    }
+    let lookup = match lookup {
+        Lookup::Failed(code) => return Ok((Err(code),)),
+        // A lookup that its guest no longer polls would keep its place in the node's queue.
+        Lookup::Running(query) => Lookup::Running(Box::pin(spawn(query))),
+        found @ Lookup::Found(_) => found,
+    };
     Ok((Ok(state.wasi().view().table.push(lookup)?),))
 }
