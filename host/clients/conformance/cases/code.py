@@ -64,7 +64,9 @@ def rounds_run_in_parallel_and_keep_their_order_clock_and_seed(t: Trial) -> None
     first.finish()
 
     expect(result_of(run), [{"total": 3}, "hi\n", None])
-    expect(runner.outcomes(), ["done", "done", [*values, {"limit": 3}]])
+    refusal = "error: the arguments do not fit: pass them by position, without keywords"
+    echoed = refusal if t.language == "typescript" else [*values, {"limit": 3}]
+    expect(runner.outcomes(), ["done", "done", echoed])
 
     last = runner.requests[-1]
     expect([one["call"] for one in last["rounds"][0]["results"]], [0, 1])

@@ -97,14 +97,14 @@ class Tools(Case):
         self.assertIn("unexpected keyword 'customer'", replaced)
         self.assertEqual((own, self.ran), ("ann", ["ann"]))
 
-    def test_each_try_gets_the_original_arguments(self):
+    def test_tool_is_retried_by_default_with_its_original_arguments(self):
         def pop(items):
             self.note(items.pop())
             raise ConnectionError if len(self.ran) == 1 else PermanentError("no more")
 
         self.serve_runner(call("pop", [1, 2]))
 
-        self.assertEqual(self.outcomes(tools={"pop": pop}, retries=1, backoff=0.001), ["no more"])
+        self.assertEqual(self.outcomes(tools={"pop": pop}, backoff=0.001), ["no more"])
         self.assertEqual(self.ran, [2, 2])
 
     def test_lone_surrogate_in_the_source_is_replaced(self):

@@ -114,9 +114,10 @@ export interface StepOptions {
 export interface CodeOptions extends Pick<StepOptions, "retries" | "backoffMs" | "timeoutMs"> {
   language: "javascript" | "python";
   /**
-   * The code's global async functions. Their arguments are any JSON that the code chooses, with
-   * Python's keyword arguments as one last object. A failed call throws `ToolError` in the code, which
-   * has the message of a `PermanentError`, and hides that of any other error.
+   * The code's global async functions. Their arguments are any JSON that the code chooses, and
+   * Python's keyword arguments are refused. By default a call has three retries, or the handler's
+   * `stepRetries` if that is more. A failed call throws `ToolError` in the code, which has the message
+   * of a `PermanentError`, and hides that of any other error.
    */
   // eslint-disable-next-line @typescript-eslint/no-explicit-any
   tools?: Record<string, (...args: any[]) => unknown>;

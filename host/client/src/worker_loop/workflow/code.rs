@@ -15,6 +15,9 @@ use super::{StepOptions, value_of};
 use crate::worker_loop::failure::JobError;
 use crate::worker_loop::job::Job;
 
+/// A tool's failure is final for the code, so no later attempt can make up for a short outage.
+const TOOL_RETRIES: u32 = 3;
+
 type Tool<'a> = Box<dyn Fn(Vec<Value>) -> ToolFuture<'a> + Send + Sync + 'a>;
 type ToolFuture<'a> = BoxFuture<'a, Result<Value, JobError>>;
 
@@ -42,7 +45,8 @@ impl<'a> Code<'a> {
             approve: Vec::new(),
             once: Vec::new(),
         };
-        Self { spec, tools: BTreeMap::new(), options: StepOptions::default() }
+        let options = StepOptions::default().retries(TOOL_RETRIES);
+        Self { spec, tools: BTreeMap::new(), options }
     }
 
     /// Gives the code an async function of this name. `function` gets the call's arguments as a tuple
@@ -85,7 +89,8 @@ impl<'a> Code<'a> {
         self
     }
 
-    /// Sets the options of the tools' steps. A tool that runs [once](Self::once) has no retries.
+    /// Sets the options of the tools' steps, which by default have three retries. A tool that runs
+    /// [once](Self::once) has none.
     pub const fn step_options(mut self, options: StepOptions) -> Self {
         self.options = options;
         self

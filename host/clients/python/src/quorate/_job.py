@@ -198,15 +198,17 @@ class Job(Payload):
         needs `quorate agent install-runner`.
 
         Each call of a tool is a step with these `retries`, `backoff` and `timeout`, or a step that
-        runs at most once if the tool is in `once`. A failed call raises `ToolError` in the code, which
-        has the message of a `PermanentError`, and hides that of any other exception.
+        runs at most once if the tool is in `once`. The default is three retries, or the handler's
+        `step_retries` if that is more. A failed call raises `ToolError` in the code, which has the
+        message of a `PermanentError`, and hides that of any other exception.
 
         A call of a tool in `approve` waits for a signal of its own, which only `True` approves. An
         event of the type `approval` has the `signal`, the `tool`, its `args` and its `keywords`.
         """
         run = self._workflow("run_code")
         functions = {} if tools is None else tools
-        retries = run.step_retries if retries is _RETRIES else retries
+        if retries is _RETRIES:
+            retries = max(run.step_retries, code.TOOL_RETRIES)
 
         first = partial(arguments.code, name, source, language, functions, approve, once)
         return perform(code.run_code(run, first, code.Tools(functions, retries, backoff, timeout)))

@@ -11,6 +11,9 @@ import { stepRequest } from "./step.js";
 
 type Tool = (...args: unknown[]) => unknown;
 
+/** A tool's failure is final for the code, so no later attempt can make up for a short outage. */
+const TOOL_RETRIES = 3;
+
 /** The crate `quorate-worker` specifies these. */
 interface Verdict {
   calls?: Call[];
@@ -37,7 +40,8 @@ export async function runCode(
 ): Promise<CodeResult> {
   let verdict = (await run.firstVerdict(name, () => encodeCode(source, options))) as Verdict;
 
-  const { language, tools = {}, retries, backoffMs, timeoutMs } = options;
+  const { language, tools = {}, backoffMs, timeoutMs } = options;
+  const retries = options.retries ?? Math.max(run.stepRetries, TOOL_RETRIES);
   const mayRound = language === "python";
   const listed = Object.entries(tools) as [string, Tool][];
   const functions = new Map(listed.map(([key, tool]) => [key, mayRound ? exact(tool) : tool]));
@@ -100,10 +104,13 @@ async function callTool(call: Call, tool: Tool | undefined): Promise<unknown> {
   // Earlier code may have recorded the call.
   if (!tool) throw new PermanentError("the tool no longer exists");
 
-  const hasKeywords = Object.keys(call.keywords).length > 0;
-  const given = hasKeywords ? [...call.arguments, call.keywords] : call.arguments;
+  // A function does not tell the names of its parameters, and a guess could pay the wrong amount.
+  if (Object.keys(call.keywords).length > 0) {
+    throw new PermanentError("the arguments do not fit: pass them by position, without keywords");
+  }
+
   // A try may change its arguments, and the next one must get those that were approved.
-  const result = await tool(...(JSON.parse(JSON.stringify(given)) as unknown[]));
+  const result = await tool(...(JSON.parse(JSON.stringify(call.arguments)) as unknown[]));
 
   try {
     return JSON.parse(stringify(result ?? null));

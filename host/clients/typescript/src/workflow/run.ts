@@ -187,9 +187,13 @@ export class Run {
     return `${this.attempt.facts.key_prefix}${name}`;
   }
 
+  /** The retries of a step that sets none. */
+  get stepRetries(): number {
+    return this.attempt.registered.stepRetries;
+  }
+
   step(name: string, body: unknown, options: StepOptions = {}): Promise<unknown> {
-    const { stepRetries } = this.attempt.registered;
-    return this.#one("step", name, () => stepRequest(body, options, stepRetries));
+    return this.#one("step", name, () => stepRequest(body, options, this.stepRetries));
   }
 
   /** The core runs the steps that have its verdicts on some code. */

@@ -44,7 +44,7 @@ scenario("no integer of Python code is rounded", async ({ client, serve }) => {
   assert.deepEqual(double.value, [2 ** 53]);
 });
 
-scenario("each try of a tool gets the original arguments", async ({ client, serve }) => {
+scenario("a tool is retried by default, with its original arguments", async ({ client, serve }) => {
   const popped = [];
   function f(items) {
     if (popped.push(items.pop()) === 1) throw new Error("not yet");
@@ -52,7 +52,7 @@ scenario("each try of a tool gets the original arguments", async ({ client, serv
   }
   serve({
     "run-code-javascript": runnerOf([[[1, 2]]]),
-    plan: (job) => job.runCode("plan", "", { language: "javascript", tools: { f }, retries: 1, backoffMs: 1 }),
+    plan: (job) => job.runCode("plan", "", { language: "javascript", tools: { f }, backoffMs: 1 }),
   });
 
   assert.deepEqual((await client.result(await client.submit("plan"), patient)).json().value, [[2, 2]]);

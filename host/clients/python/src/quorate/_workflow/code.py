@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 
 Tool = Callable[..., object]
 
+# A tool's failure is final for the code, so no later attempt can make up for a short outage.
+TOOL_RETRIES = 3
+
 
 @dataclass(frozen=True)
 class CodeError:
