@@ -21,6 +21,7 @@ export default [
       "plugins/runtime/js/**",
       "plugins/runtime/source/js/**",
       "plugins/templates/js/agent/*",
+      "tests/databases/**/*.js",
       "tests/deployed/**/*.mjs",
       "tests/processes/**/*.{js,mjs}",
       "tests/sandbox/**/*.js",
