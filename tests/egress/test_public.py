@@ -3,7 +3,6 @@
 import unittest
 from urllib.parse import quote
 
-from cluster import Probe, cluster
 from network import (
     ALL_PRIVATE,
     NODE,
@@ -15,6 +14,8 @@ from network import (
     PUBLIC_V6,
     TRANSLATED,
 )
+
+from cluster import Probe, cluster
 
 
 def url_of(address):
