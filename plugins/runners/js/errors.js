@@ -69,7 +69,8 @@ export function describe(error, tools) {
 
   const line = lineOf(error);
   let message = String(error.message);
-  if (error instanceof ReferenceError && message.endsWith("is not defined"))
+  if (message === "Intl is not defined") message = "`Intl` is not available here; use toFixed() or toISOString()";
+  else if (error instanceof ReferenceError && message.endsWith("is not defined"))
     message += tools.length > 0 ? `; the tools are: ${tools.join(", ")}` : "; the code has no tools";
 
   // A subclass seldom sets its own name.

@@ -10,6 +10,10 @@ const OPTIONS = { ecmaVersion: 2025, allowAwaitOutsideFunction: true, allowRetur
 
 const NO_MODULES = "the code cannot import or export modules; it has only its tools and the standard globals";
 
+// A statement that starts like this was meant as an object, but is a block.
+const OBJECT_START = /^\{\s*(?:[\w$]+\s*[:,}]|["'].*?["']\s*:|\.\.\.)/;
+const NO_BARE_OBJECT = "an object needs `return` before it, or else it is read as a block";
+
 // Changes to a text. The parser finishes inner nodes first, and their changes must end up inside.
 class Edits {
   #edits = [];
@@ -56,10 +60,12 @@ class Lowerer extends Parser {
     return super.parseArrowExpression(node, ...rest);
   }
 
-  parseStatement(context, ...rest) {
+  parseStatement(context, isTopLevel, ...rest) {
     if (this.type.keyword === "import" || this.type.keyword === "export") this.raise(this.start, NO_MODULES);
+    if (isTopLevel && this.type.label === "{" && OBJECT_START.test(this.input.slice(this.start)))
+      this.raise(this.start, NO_BARE_OBJECT);
 
-    const statement = super.parseStatement(context, ...rest);
+    const statement = super.parseStatement(context, isTopLevel, ...rest);
     // A loop's labels must stay directly before it.
     if (!context?.endsWith("label")) this.#wrapAsyncLoop(statement);
     return statement;
@@ -103,7 +109,7 @@ class Lowerer extends Parser {
 
   // Tells the run a position. No stack has the line of a value or a deadlock, or of a thrown string.
   mark(kind, expression) {
-    this.edits.wrap(expression, `${$}.mark("${kind}", ${expression.start}, (`, "))");
+    this.edits.wrap(expression, ` ${$}.mark("${kind}", ${expression.start}, (`, "))");
   }
 
   #removeKeywords(start, end) {
@@ -149,7 +155,7 @@ class Lowerer extends Parser {
 
     const keyword = this.input.indexOf("await", loop.start);
     this.edits.replace(keyword, keyword + "await".length, "");
-    this.edits.wrap(loop.right, `yield* ${$}Loop.take(${$}Loop.iterator ?? (`, "))");
+    this.edits.wrap(loop.right, ` yield* ${$}Loop.take(${$}Loop.iterator ?? (`, "))");
 
     const before = `{ const ${$}Loop = ${$}.loop(); try { while (!${$}Loop.isOver) `;
     this.edits.wrap(statement, before, `} finally { yield* ${$}Loop.close() } }`);

@@ -21,10 +21,18 @@ export function encodeValue(value, name) {
     throw new TypeError(`${name}${place.join("")} is not JSON: ${problem}`);
   }
 
+  function checkNumber(number) {
+    if (!Number.isFinite(number)) reject(`it is ${number}`);
+
+    // A tool's 64-bit id has lost digits, and would now name another record.
+    const size = Math.abs(number);
+    if (size >= 2 ** 53 && size <= 2 ** 64) reject("an integer beyond 2^53 may be rounded; get it from the tool as a string");
+  }
+
   function check(part) {
     if (typeof part?.toJSON === "function") part = part.toJSON();
     if (part === null || part === undefined || typeof part === "boolean") return;
-    if (typeof part === "number") return Number.isFinite(part) || reject(`it is ${part}`);
+    if (typeof part === "number") return checkNumber(part);
     if (typeof part === "string") return part.isWellFormed() || reject("it has a lone surrogate");
 
     const kind = Object.prototype.toString.call(part).slice("[object ".length, -1);

@@ -63,9 +63,14 @@ def describe(error: BaseException, tools: list[str]) -> Failure:
     message = _text_of(error)
     if isinstance(error, NameError):
         message += f"; the tools are: {', '.join(tools)}" if tools else "; the code has no tools"
-    elif isinstance(error, TypeError | AttributeError) and "coroutine" in message:
+    elif isinstance(error, TypeError | AttributeError) and _mentions_coroutine(message):
         message += "; add `await` before the call that has returned the coroutine"
     return Failure(kind, message, line)
+
+
+def _mentions_coroutine(message: str) -> bool:
+    """False if the message already has the advice."""
+    return "coroutine" in message and "`await`" not in message
 
 
 def _raising_line(error: BaseException) -> int | None:

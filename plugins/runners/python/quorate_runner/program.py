@@ -22,11 +22,10 @@ def load(source: str, variables: dict[str, Any]) -> Coroutine[Any, Any, Returned
     body = ast.parse(source, FILE).body
     flags = _take_future_imports(body)
 
-    if body and isinstance(last := body[-1], ast.Expr):
-        body[-1] = ast.copy_location(ast.Return(last.value), last)
-    elif body:
+    if body:
+        _return_last_expression(body)
         # With a `return`, the compiler rejects a `yield` instead of making a generator.
-        body.append(ast.copy_location(ast.Return(None), last))
+        body.append(ast.copy_location(ast.Return(None), body[-1]))
     _adapt_block(body)
 
     code = _compile_function(body, flags)
@@ -45,6 +44,15 @@ def _take_future_imports(body: list[ast.stmt]) -> int:
             if any(alias.name == "annotations" for alias in statement.names):
                 flags = __future__.annotations.compiler_flag
     return flags
+
+
+def _return_last_expression(block: list[ast.stmt]) -> None:
+    match last := block[-1]:
+        case ast.Expr(value):
+            block[-1] = ast.copy_location(ast.Return(value), last)
+        # A script's `if __name__ == "__main__":`
+        case ast.If(ast.Compare(ast.Name("__name__")), guarded):
+            _return_last_expression(guarded)
 
 
 def _adapt_block(block: list[Any]) -> None:
