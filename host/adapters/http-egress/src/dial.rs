@@ -16,9 +16,12 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tower_service::Service;
 
-/// A lookup holds a thread, and cannot be cancelled. Further ones wait, so that agents cannot take
-/// all 512 of tokio's blocking threads.
-static LOOKUPS: Semaphore = Semaphore::const_new(128);
+// A lookup holds a thread, and cannot be cancelled. Further ones wait, so that these take at most
+// half of tokio's 512 blocking threads. Each kind has its own bound, because whoever chooses a host
+// under `public` can make its lookup slow.
+pub(crate) static PUBLIC_LOOKUPS: Semaphore = Semaphore::const_new(128);
+pub(crate) static TCP_LOOKUPS: Semaphore = Semaphore::const_new(64);
+pub(crate) static MEMBER_LOOKUPS: Semaphore = Semaphore::const_new(64);
 
 /// HTTP requests get one in this many of the process's descriptors, and so do TCP connections.
 const DESCRIPTOR_SHARE: u64 = 4;
@@ -42,12 +45,16 @@ pub(crate) fn ip_literal(host: &str) -> Option<IpAddr> {
 }
 
 /// Looks up a host with the system's resolver, which also reads forms such as `0x7f.1`.
-pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+pub(crate) async fn resolve(
+    lookups: &'static Semaphore,
+    host: &str,
+    port: u16,
+) -> io::Result<Vec<SocketAddr>> {
     if let Some(address) = ip_literal(host) {
         return Ok(vec![SocketAddr::new(address, port)]);
     }
 
-    let permit = LOOKUPS.acquire().await.map_err(io::Error::other)?;
+    let permit = lookups.acquire().await.map_err(io::Error::other)?;
     let target = (host.to_owned(), port);
     let lookup = tokio::task::spawn_blocking(move || {
         let _permit = permit;

@@ -105,7 +105,8 @@ impl Connector {
     ) -> Result<TokioIo<TcpStream>, BoxError> {
         let host = target.host().unwrap_or_default();
         let default_port = if target.scheme() == Some(&Scheme::HTTPS) { 443 } else { 80 };
-        let found = dial::resolve(host, target.port_u16().unwrap_or(default_port)).await?;
+        let port = target.port_u16().unwrap_or(default_port);
+        let found = dial::resolve(&dial::PUBLIC_LOOKUPS, host, port).await?;
         let addresses = filter.admit(host, found).await?;
 
         let Some(proxy) = self.proxy_for(target) else {

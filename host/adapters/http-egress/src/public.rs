@@ -11,13 +11,13 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-use crate::dial::resolve;
+use crate::dial::{MEMBER_LOOKUPS, resolve};
 
 /// The time for which the addresses of a member's name are reused.
 const MEMBER_TTL: Duration = Duration::from_secs(5);
 /// The time for looking up one member's name. Its last known addresses apply after that.
 const MEMBER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The members' names that are looked up at once, which leaves most lookups to the agents.
+/// The members' names that are looked up at once. Further ones wait, outside their timeout.
 const MEMBER_LOOKUPS_MAX: usize = 16;
 
 const fn v4(address: [u8; 4], prefix: u8) -> Ipv4Net {
@@ -130,7 +130,7 @@ impl PublicFilter {
         addresses.retain(|address| !is_member && is_public(address.ip()));
 
         if !addresses.is_empty() {
-            let mut inside = self.addresses_of(members).await;
+            let mut inside = self.addresses_of(members).await?;
             inside.extend(if_addrs::get_if_addrs()?.iter().map(if_addrs::Interface::ip));
 
             let inside: Vec<IpAddr> = inside.into_iter().map(destination).collect();
@@ -143,7 +143,7 @@ impl PublicFilter {
         Ok(addresses)
     }
 
-    async fn addresses_of(&self, members: Vec<String>) -> Vec<IpAddr> {
+    async fn addresses_of(&self, members: Vec<String>) -> io::Result<Vec<IpAddr>> {
         let mut resolved = self.resolved.lock().await;
         resolved.retain(|host, _answer| members.contains(host));
         for host in members {
@@ -158,15 +158,22 @@ impl PublicFilter {
         }
         stream::iter(lookups).buffer_unordered(MEMBER_LOOKUPS_MAX).collect::<()>().await;
 
-        resolved.values().flat_map(|answer| answer.addresses.clone()).collect()
+        if let Some((host, _answer)) = resolved.iter().find(|(_host, answer)| answer.at.is_none()) {
+            let reason = format!("cannot resolve {host} in time, which is a node of the cluster");
+            return Err(io::Error::other(reason));
+        }
+        Ok(resolved.values().flat_map(|answer| answer.addresses.clone()).collect())
     }
 }
 
 impl Resolved {
     async fn refresh(&mut self, host: &str) {
-        // The name of a stopped node often has no record, which must not stop all requests.
-        if let Ok(Ok(found)) = timeout(MEMBER_LOOKUP_TIMEOUT, resolve(host, 0)).await {
-            self.addresses = found.iter().map(SocketAddr::ip).collect();
+        match timeout(MEMBER_LOOKUP_TIMEOUT, resolve(&MEMBER_LOOKUPS, host, 0)).await {
+            Ok(Ok(found)) => self.addresses = found.iter().map(SocketAddr::ip).collect(),
+            // Without any answer so far, every address could be the member's.
+            Err(_elapsed) if self.at.is_none() => return,
+            // The name of a stopped node often has no record, which must not stop all requests.
+            Ok(Err(_)) | Err(_) => {}
         }
         self.at = Some(Instant::now());
     }

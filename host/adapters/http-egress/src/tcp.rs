@@ -138,7 +138,7 @@ async fn look_up(target: &Address) -> Result<Vec<SocketAddr>, TcpError> {
     }
 
     let host = target.host();
-    match timeout(TIMEOUT, dial::resolve(&host, target.port())).await {
+    match timeout(TIMEOUT, dial::resolve(&dial::TCP_LOOKUPS, &host, target.port())).await {
         Ok(Ok(addresses)) => Ok(addresses),
         Ok(Err(error)) => Err(Kind::UnknownHost.because(format!("cannot resolve {host}: {error}"))),
         Err(_elapsed) => Err(Kind::TimedOut.because(format!("cannot resolve {host} in time"))),
