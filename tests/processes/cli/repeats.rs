@@ -28,7 +28,7 @@ fn second_deploy_keeps_what_it_does_not_name() {
         [&spec["http"], &spec["http_public"], &spec["tcp"]],
         [&json!([]), &json!(true), &json!(["db.test:1", "db.test:2"])]
     );
-    let spec = &deploy("--http example.org --unset tcp=db.test:1").json()["spec"];
+    let spec = &deploy("--http example.org --unset tcp=DB.test:1").json()["spec"];
     assert_eq!([&spec["http_public"], &spec["tcp"]], [&Value::Null, &json!(["db.test:2"])]);
     shell.run("quorate agent deploy dev-echo --tcp db.test").is(2).says("HOST:PORT");
 

@@ -3,7 +3,7 @@
 use clap::{ArgGroup, Args, Subcommand, ValueEnum, value_parser};
 use quorate_node::{Grant, TcpRule};
 use quorate_types::TaskId;
-use quorate_types::deployment::REPLICAS_MAX;
+use quorate_types::deployment::{PUBLIC_RULE, REPLICAS_MAX, is_public_rule};
 
 use super::instance::InstanceArgs;
 use super::plugin::grants;
@@ -203,7 +203,18 @@ impl Unset {
         if entry.is_some() && !has_entries {
             return Err(format!("--{name} is set as a whole; pass it with the values to keep"));
         }
-        Ok(Self { flag, entry: entry.map(str::to_owned) })
+
+        // A rule is compared in the spelling in which it is stored.
+        let entry = match entry {
+            Some(entry) if matches!(flag, Tcp) => {
+                Some(entry.parse::<TcpRule>().map_err(|error| error.to_string())?.to_string())
+            }
+            Some(entry) if matches!(flag, Http) && is_public_rule(entry) => {
+                Some(PUBLIC_RULE.to_owned())
+            }
+            entry => entry.map(str::to_owned),
+        };
+        Ok(Self { flag, entry })
     }
 }
 
