@@ -22,6 +22,7 @@ _DESERIALIZERS = {
     "address": "address",
     "advertise": "host or address",
     "seeds": "list of hosts or addresses",
+    "tcp_rules": "list of addresses",
     "url": "URL",
     "endpoint": "URL",
 }
