@@ -123,12 +123,12 @@ class Run {
     if (this.#verdict) throw STOP;
 
     const bytes = encode(text.slice(0, PRINTED_BYTES_MAX + 1));
-    const room = PRINTED_BYTES_MAX - this.#printedBytes;
+    const spareBytes = PRINTED_BYTES_MAX - this.#printedBytes;
     this.#printedBytes += bytes.length;
-    if (bytes.length <= room) return void (this.printed += text.toWellFormed());
+    if (bytes.length <= spareBytes) return void (this.printed += text.toWellFormed());
 
     // As a stream, the decoder holds back a character that is cut in two.
-    this.printed += new TextDecoder().decode(bytes.subarray(0, room), { stream: true });
+    this.printed += new TextDecoder().decode(bytes.subarray(0, spareBytes), { stream: true });
     this.#exceed("printed more than the limit of 64 KiB");
   }
 

@@ -17,8 +17,8 @@ use tokio::sync::Semaphore;
 use tower_service::Service;
 
 // A lookup holds a thread, and cannot be cancelled. Further ones wait, so that these take at most
-// half of tokio's 512 blocking threads. Each kind has its own bound, because whoever chooses a host
-// under `public` can make its lookup slow.
+// half of tokio's 512 blocking threads. Each kind has its own bound, because the owner of a public
+// host can make its lookup slow.
 pub(crate) static PUBLIC_LOOKUPS: Semaphore = Semaphore::const_new(128);
 pub(crate) static TCP_LOOKUPS: Semaphore = Semaphore::const_new(64);
 pub(crate) static MEMBER_LOOKUPS: Semaphore = Semaphore::const_new(64);

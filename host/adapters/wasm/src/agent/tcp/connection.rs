@@ -123,7 +123,7 @@ impl Connection {
         let mut state = self.0.lock();
         let Some(stream) = state.stream()? else { return Ok(None) };
         if length_max == 0 {
-            return Err(Kind::Invalid.because("a read needs room for at least one byte"));
+            return Err(Kind::Invalid.because("a read must ask for at least one byte"));
         }
 
         match stream.poll_receive(&mut Context::from_waker(Waker::noop())) {
