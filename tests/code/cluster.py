@@ -14,10 +14,10 @@ from textwrap import dedent
 from typing import Any
 
 from dev_node import compile_cache
+from shop import Shop
 from with_cluster import NODES, Cluster, until
 
 from quorate import Client
-from shop import Shop
 
 QUORATE = os.environ["QUORATE_BIN"]
 WORKERS = Path(os.environ["PROJECT"], "workers")

@@ -3,6 +3,7 @@
 import copy
 
 from cluster import RunnerTest, request, site
+
 from quorate import QuorateError
 
 TIME = "computed for longer than the limit of 5 s"

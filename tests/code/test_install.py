@@ -7,9 +7,8 @@ import sys
 import unittest
 from contextlib import ExitStack
 
-from with_cluster import until
-
 from cluster import TIMEOUT, WORKERS, Site, request, site
+from with_cluster import until
 
 
 def deployments(site, namespace):

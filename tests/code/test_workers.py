@@ -8,9 +8,8 @@ import unittest
 from collections import Counter
 from pathlib import Path
 
-from with_cluster import until
-
 from cluster import QUORATE, TIMEOUT, WORKERS, site
+from with_cluster import until
 
 # Each passes its clock and random numbers to a tool before the approval, and returns them after it.
 RETURNS = {

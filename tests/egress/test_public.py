@@ -3,6 +3,7 @@
 import unittest
 from urllib.parse import quote
 
+from cluster import Probe, cluster
 from network import (
     ALL_PRIVATE,
     NODE,
@@ -14,8 +15,6 @@ from network import (
     PUBLIC_V6,
     TRANSLATED,
 )
-
-from cluster import Probe, cluster
 
 
 def url_of(address):

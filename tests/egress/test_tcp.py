@@ -3,10 +3,10 @@
 import ssl
 import unittest
 
+from cluster import HOME, Probe, cluster
 from network import NODE_SPARE, PRIVATE
 from with_cluster import until
 
-from cluster import HOME, Probe, cluster
 from servers import Certificate
 
 VERSIONS = [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3]
