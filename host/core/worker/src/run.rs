@@ -151,8 +151,9 @@ impl Run {
     fn settle(&mut self, cx: &mut Cx<'_>, feed: &mut Feed) -> Poll<End> {
         loop {
             self.read_state(cx);
-            self.resume_steps(cx);
+            // A runner's failure may begin a pause, whose timer is set with those of the other steps.
             self.poll_runners(cx);
+            self.resume_steps(cx);
             self.wake_branches(cx);
             if let Some(end) = self.poll_return() {
                 return Poll::Ready(end);
