@@ -65,6 +65,7 @@ const WRITES: &[(&str, i32)] = &[
     ("secret rm KEY", 0),
     ("agent apply nothing@1.0.0", 3),
     ("agent rollback echo", 4),
+    ("agent install-runner --from nowhere", 3),
     ("agent promote nobody", 3),
     ("agent rm echo.1", 0),
     ("agent scale echo 2", 0),

@@ -227,7 +227,8 @@ async fn outgoing_requests_go_through_the_node() {
         assert_eq!(guest.answer("post small.test:80").await, "pong");
         let sent = guest.node.requests.lock().remove(0);
         assert_eq!((&*sent.method, &*sent.body), ("POST", &b"ping"[..]));
-        assert_eq!(sent.headers, [("x-probe".to_owned(), "1".into())]);
+        let [own, (added, _context)] = &sent.headers[..] else { panic!("{:?}", sent.headers) };
+        assert_eq!((own, &**added), (&("x-probe".to_owned(), "1".into()), "traceparent"));
         guest.fails(format!("post {}", "a".repeat(20_000)).leak(), "invalid request").await;
         guest.fails("post other.test", "HttpRequestDenied").await;
         assert!(guest.node.lines.lock()[0].1.contains("other.test/path is not allowed"));
@@ -350,7 +351,7 @@ fn other_shapes_are_refused_with_the_reason() {
         ),
         (
             r#"(component (instance $i) (export "wasi:cli/run@0.3.0" (instance $i)))"#,
-            "built for `wasi:cli/run@0.3.0`",
+            "uses `wasi:cli/run@0.3.0`, and WASI 0.3 is not supported; build it for WASI 0.2",
         ),
         (r#"(module (import "gojs" "f" (func)) (func (export "_start")))"#, "imports `gojs`"),
         (r#"(module (func (export "_start") (param i32)))"#, "`_start`"),
