@@ -9,8 +9,7 @@ import sys
 from contextlib import ExitStack
 
 from costs import TIMEOUT, Node, cpu_seconds, running, start_node
-
-from servers import PASSWORD, Databases
+from database_servers import PASSWORD, Databases
 
 # Each language's file, the program that runs it as an external worker, and its drivers.
 LANGUAGES = {

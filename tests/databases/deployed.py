@@ -14,12 +14,12 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from database_servers import PASSWORD, Databases
 from dev_node import compile_cache
 from with_cluster import until
 
 from quorate import Client
 from quorate.testing import LocalCluster
-from servers import PASSWORD, Databases
 
 WORKERS = Path(__file__).resolve().parent / "workers"
 QUORATE = os.environ["QUORATE_BIN"]

@@ -4,9 +4,8 @@ import re
 import uuid
 from pathlib import Path
 
+from database_servers import HOST, PASSWORD
 from deployed import TIMEOUT, DatabaseTest, site
-
-from servers import HOST, PASSWORD
 
 GUIDE = Path(__file__).resolve().parents[2] / "docs/guides/databases.md"
 FOLDERS = {"py": "python", "ts": "typescript"}

@@ -3,10 +3,9 @@
 import itertools
 import uuid
 
+from database_servers import HOST, PASSWORD
 from deployed import TIMEOUT, TURNS, DatabaseTest, site
 from with_cluster import until
-
-from servers import HOST, PASSWORD
 
 BLOCKING = ["pg8000", "redis"]
 DRIVERS = [*BLOCKING, "redis.asyncio"]

@@ -5,10 +5,9 @@ import os
 import subprocess
 import sys
 
+from database_servers import PASSWORD
 from deployed import WORKERS, DatabaseTest, site
 from with_cluster import until
-
-from servers import PASSWORD
 
 ASYNC_CASES = ["streams", "streams_with_tls", "starting_tls", "protocols", "failures_of_streams"]
 

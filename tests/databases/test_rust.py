@@ -5,9 +5,8 @@ import subprocess
 import unittest
 from pathlib import Path
 
+from database_servers import HOST
 from deployed import DatabaseTest, site
-
-from servers import HOST
 
 TARGET = "--target=wasm32-wasip2"
 

@@ -3,10 +3,10 @@
 import itertools
 import uuid
 
+from database_servers import HOST
 from deployed import TURNS, DatabaseTest, site
 
 from quorate import QuorateError
-from servers import HOST
 
 USES = list(itertools.product(["pg", "ioredis"], [False, True]))
 
