@@ -276,7 +276,7 @@ impl CodeRun {
     }
 
     /// Turns the outcome of the runner's call into the verdict to record, or into the step's failure.
-    pub(crate) fn judge(
+    pub(crate) fn verdict_on(
         &self,
         inputs: &Inputs,
         reply: Result<&[u8], &Problem>,

@@ -85,7 +85,7 @@ def exhausting(_job: Job) -> object:
             opened.append(socket.create_connection(REDIS))
     except OSError as error:
         count = len(opened)
-        # Dropping a socket closes it, which makes room.
+        # Dropping a socket closes it, so another can be opened.
         opened.clear()
         return [count, str(error), cases.login(socket.create_connection(REDIS)).decode()]
 

@@ -61,7 +61,7 @@ pub struct TcpPeer {
     pub tls: Option<TlsSession>,
 }
 
-/// What a program asks of a TLS handshake.
+/// The settings of a TLS handshake, as the program has chosen them.
 #[derive(Clone)]
 pub struct TlsOptions {
     /// The name to send and to verify. It may be an IP address.

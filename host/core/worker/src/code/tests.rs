@@ -26,15 +26,15 @@ impl Trial {
         Ok(String::from_utf8(request.into()).expect("UTF-8"))
     }
 
-    fn judge(&mut self, reply: Result<&[u8], &Problem>) -> Result<Verdict, Failure> {
+    fn verdict_on(&mut self, reply: Result<&[u8], &Problem>) -> Result<Verdict, Failure> {
         let inputs = self.run.choose_inputs(self.now, &mut self.rng);
-        self.run.judge(&inputs, reply, &mut self.rng)
+        self.run.verdict_on(&inputs, reply, &mut self.rng)
     }
 
     /// Records the verdict on an answer with these members.
     fn answer(&mut self, members: &str) -> Verdict {
         let reply = format!(r#"{{"runner": "r1", {members}}}"#);
-        let verdict = self.judge(Ok(reply.as_bytes())).expect("a verdict");
+        let verdict = self.verdict_on(Ok(reply.as_bytes())).expect("a verdict");
 
         let goes_on = self.run.on_verdict(&verdict.encode()).expect("readable");
         assert_eq!(goes_on, verdict.next.is_some());
@@ -249,9 +249,9 @@ fn limits_hold_whatever_the_runner_answers() {
 
 #[test]
 fn only_a_refused_input_is_a_limit() {
-    let judge = |error: RequestError| Trial::new().judge(Err(&error.into()));
+    let verdict_on = |error: RequestError| Trial::new().verdict_on(Err(&error.into()));
 
-    let refused = judge(RequestError::Agent(format!("{INPUT_REFUSED}the limit is 5 s")));
+    let refused = verdict_on(RequestError::Agent(format!("{INPUT_REFUSED}the limit is 5 s")));
     assert_eq!(error_of(&refused.expect("a verdict")), "LimitError: the limit is 5 s");
 
     for outage in [
@@ -260,10 +260,10 @@ fn only_a_refused_input_is_a_limit() {
         RequestError::Unavailable("no quorum".into()),
         RequestError::Busy { what: "the runner".into(), retry_after_ms: 1 },
     ] {
-        assert!(judge(outage).expect_err("no verdict").is_retryable());
+        assert!(verdict_on(outage).expect_err("no verdict").is_retryable());
     }
 
-    let absent = judge(RequestError::NotFound("no agent".into())).expect_err("no verdict");
+    let absent = verdict_on(RequestError::NotFound("no agent".into())).expect_err("no verdict");
     assert!(absent.to_string().contains("`quorate agent install-runner python`"), "{absent}");
 }
 
@@ -274,7 +274,7 @@ fn mismatch_pauses_and_names_a_changed_runner() {
     trial.run.on_step("plan/0/price", Ok(b"1"));
 
     let reply = br#"{"runner": "r2", "mismatch": "call 0 is another"}"#;
-    let failure = trial.judge(Ok(reply)).expect_err("no verdict");
+    let failure = trial.verdict_on(Ok(reply)).expect_err("no verdict");
     assert!(failure.pauses() && failure.to_string().contains("from r1 to r2"), "{failure}");
 }
 

@@ -208,7 +208,7 @@ impl Run {
                 && let Some(asking) = self.code.asking.remove(&step)
                 && self.code.undelivered.contains(&step)
             {
-                let verdict = self.judge(cx, step, &asking.inputs, answer);
+                let verdict = self.verdict_on(cx, step, &asking.inputs, answer);
                 self.record(step, asking.id, verdict);
             }
         }
@@ -239,7 +239,7 @@ impl Run {
         self.code.asking.insert(step, Asking { id, ticket, inputs });
     }
 
-    fn judge(
+    fn verdict_on(
         &self,
         cx: &mut Cx<'_>,
         step: OperationId,
@@ -253,7 +253,7 @@ impl Run {
 
         let code_run = self.code_run_of(step);
         let reply = reply.as_deref().map_err(Box::as_ref);
-        code_run.judge(inputs, reply, &mut cx.shared.rng).map_err(|failure| {
+        code_run.verdict_on(inputs, reply, &mut cx.shared.rng).map_err(|failure| {
             if failure.retry {
                 return failure;
             }

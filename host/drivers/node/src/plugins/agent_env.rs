@@ -394,7 +394,8 @@ impl AgentEnv for AgentEnvironment {
         if let Some(held) = self.hold_request() {
             return held;
         }
-        let (shared_env, hosts) = (Arc::clone(&self.shared_env), self.network.http.clone());
+        let shared_env = Arc::clone(&self.shared_env);
+        let hosts = self.network.http.clone();
         Box::pin(async move { shared_env.http.send(&hosts, request).await })
     }
 

@@ -142,7 +142,8 @@ mod tests {
 
     #[test]
     fn node_must_allow_each_rule_under_its_own_key() {
-        let (http, tcp) = (strings("web.test:81"), strings("*.db.test:5432"));
+        let http = strings("web.test:81");
+        let tcp = strings("*.db.test:5432");
         let node = NodeRules::new(&PluginsSection { http, tcp, ..Default::default() });
         assert_eq!(node.check(&spec("web.test:81", "a.db.test:5432")), Ok(()));
 

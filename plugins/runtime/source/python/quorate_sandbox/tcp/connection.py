@@ -149,7 +149,7 @@ class Connection:
         return data
 
     def write(self, data: Any) -> int | None:
-        """Returns the number of bytes taken, or None if the node has no room."""
+        """Returns the number of bytes taken, or None if the node's buffer is full."""
         if self._is_write_shut:
             raise system_error(errno.EPIPE)
         if type(data) is not bytes or len(data) > CHUNK_BYTES:
