@@ -73,7 +73,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("host/api", &["types", "signing"]),
-    ("host/client", &["types", "worker"]),
+    ("host/clients/rust", &["types", "worker"]),
     (
         "host/cli",
         &["types", "signing", "bft", "balancer-sim", "api", "client", "node", "sim", "registry"],
@@ -620,7 +620,9 @@ fn state_machines_are_implemented_in_few_files() {
 fn external_libraries_stay_in_their_crates() {
     let mut violations = Vec::new();
     for (crate_dir, _allowed) in LAYERS {
-        let short = crate_dir.rsplit('/').next().unwrap_or(crate_dir);
+        let manifest = manifest(crate_dir);
+        let package = manifest["package"]["name"].as_str().expect("a name");
+        let short = package.trim_start_matches("quorate-");
         for name in dependencies(crate_dir) {
             if let Some((_, owners)) = EXTERNAL.iter().find(|(library, _)| *library == name)
                 && !owners.contains(&short)

@@ -8,7 +8,7 @@ from functools import cache
 
 from pages import DOCS, RUN_FOLDERS, Page
 
-_CLIENT_COPIES = "host/client/tests/manual"
+_CLIENT_COPIES = "host/clients/rust/tests/manual"
 _PLUGIN_COPIES = "plugins/sdk/tests/manual"
 
 # Add a pattern only if a test compiles every file that it matches.

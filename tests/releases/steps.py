@@ -268,7 +268,7 @@ def build_rust(setup: Setup) -> dict[str, Path]:
     (tree / "Cargo.toml").write_text(manifest)
 
     examples = tree / "host/client/examples"
-    interpreter = ROOT / "host/client/examples/replay_worker.rs"
+    interpreter = ROOT / "host/clients/rust/examples/replay_worker.rs"
     sources = [examples / "conformance_worker.rs", interpreter, HERE / "tour.rs"]
 
     # The new version changes the lock file, which rules out `--locked`. Its other entries stay.

@@ -19,7 +19,7 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 # The binding, and the crates of this repository that it depends on.
 _BINDING = "host/clients/python/binding"
-_CRATES = ["host/core/types", "host/core/worker", "host/core/bridge", "host/client"]
+_CRATES = ["host/core/types", "host/core/worker", "host/core/bridge", "host/clients/rust"]
 
 
 class Hook(BuildHookInterface):

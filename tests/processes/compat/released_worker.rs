@@ -1,4 +1,4 @@
-//! Runs `host/client/examples/upgrade_worker.rs`, as built against the released client.
+//! Runs `host/clients/rust/examples/upgrade_worker.rs`, as built against the released client.
 
 use std::path::Path;
 use std::process::Stdio;

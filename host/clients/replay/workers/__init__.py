@@ -1,1 +1,1 @@
-"""The interpreters of the programs. That of Rust is host/client/examples/replay_worker.rs."""
+"""The interpreters of the programs. That of Rust is host/clients/rust/examples/replay_worker.rs."""

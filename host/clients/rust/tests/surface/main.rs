@@ -4,7 +4,7 @@
 //! healthy cluster does not produce on demand.
 
 #[macro_use]
-#[path = "../../../../tests/fixtures/surface/macros.rs"]
+#[path = "../../../../../tests/fixtures/surface/macros.rs"]
 mod macros;
 
 mod attempts;
@@ -57,7 +57,7 @@ fn assert_round_trip<T: Serde>(sample: &Value) {
 
 #[test]
 fn problem_codes_keep_their_names_and_statuses() {
-    for line in include_str!("../../../../tests/fixtures/surface/problems.txt").lines() {
+    for line in include_str!("../../../../../tests/fixtures/surface/problems.txt").lines() {
         let (code, status) = line.split_once(' ').expect("a code and a status");
         assert_round_trip::<ProblemKind>(&json!(code));
         let kind: ProblemKind = serde_json::from_value(json!(code)).expect("a known code");

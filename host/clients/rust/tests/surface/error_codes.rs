@@ -40,7 +40,7 @@ const _: &[ErrorCode] = ErrorCode::ALL;
 
 #[test]
 fn error_codes_keep_their_names() {
-    for name in include_str!("../../../../tests/fixtures/surface/error-codes.txt").lines() {
+    for name in include_str!("../../../../../tests/fixtures/surface/error-codes.txt").lines() {
         assert_eq!(ErrorCode::from_name(name).map(ErrorCode::name), Some(name));
     }
 }
