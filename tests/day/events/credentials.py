@@ -1,4 +1,4 @@
-"""The procedures of docs/operate/rotation.md and docs/operate/rotation.md."""
+"""The procedures of docs/operate/rotation.md."""
 
 from ..cluster import Cluster, replace_file
 from ..site import Site
