@@ -1,5 +1,5 @@
 // Drives the dashboard of a real cluster in headless Chromium.
-// docs/operate/dashboard.md says how to run it.
+// docs/CONTRIBUTING.md says how to run it.
 
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
