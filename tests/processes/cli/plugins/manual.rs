@@ -2,14 +2,13 @@
 
 use std::fs;
 
-use super::upstream::{API_KEY, Upstream};
 use super::{can_build, copy, done, guest, run_slow, succeeds, tool};
 use crate::guests::wasi::pin_dependencies;
 use crate::harness::{TestCluster, http};
 use crate::manual::code_block;
 
 const HOSTED_SESSIONS: &str = include_str!("../../../../docs/guides/hosted-workflows.md");
-const JAVASCRIPT: &str = include_str!("../../../../docs/guides/languages.md");
+const PROGRAMS: &str = include_str!("../../../../docs/guides/programs.md");
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "soak suite: toolchains"]
@@ -43,32 +42,6 @@ async fn rust_counter_counts_the_turns_of_each_session() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "soak suite: toolchains"]
-async fn javascript_chat_streams_a_reply() {
-    if !can_build("js") {
-        return;
-    }
-    let upstream = Upstream::start();
-    let cluster = upstream.cluster(1).await;
-    done(cluster.dir(), &["plugin", "new", "chat", "--lang", "js", "--world", "agent"]);
-    let dir = cluster.path("chat");
-
-    // This manifest pins the version of `openai`.
-    fs::copy(guest("clients/package.json"), dir.join("package.json")).expect("copied");
-    fs::write(dir.join("working.js"), code_block(JAVASCRIPT, "js", "OpenAI")).expect("written");
-    done(&dir, &["plugin", "build"]);
-
-    let host = &upstream.host;
-    cluster.run(&format!("secret set API_KEY {API_KEY}"));
-    let deploy = format!(
-        "agent deploy chat.wasm --http {host} --secret API_KEY --env MODEL=short \
-         --env OPENAI_BASE_URL=http://{host}"
-    );
-    run_slow(&cluster, &dir, &deploy);
-    cluster.exits("call chat --input hello --timeout 60", 0, &["Owls hoot 🦉"]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "soak suite: toolchains"]
 async fn hono_application_answers() {
     if !can_build("js") {
         return;
@@ -77,7 +50,7 @@ async fn hono_application_answers() {
     let dir = cluster.path("site");
     fs::create_dir(&dir).expect("created");
     copy(&guest("hono"), &dir);
-    fs::write(dir.join("app.js"), code_block(JAVASCRIPT, "js", "new Hono")).expect("written");
+    fs::write(dir.join("app.js"), code_block(PROGRAMS, "js", "new Hono")).expect("written");
 
     succeeds(&mut tool("npm", &dir, &["install", "--no-fund", "--no-audit"]));
     succeeds(&mut tool("npm", &dir, &["run", "build"]));
