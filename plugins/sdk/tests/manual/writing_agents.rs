@@ -2,7 +2,6 @@
 
 use crate::template::exports::quorate::agent::working::{Descriptor, Guest, Payload, Work};
 use crate::template::quorate;
-use crate::template::quorate::cluster::{registry, swarms};
 use crate::template::quorate::common::types::Fault;
 use crate::template::quorate::host::log;
 
@@ -29,34 +28,10 @@ impl Guest for Plugin {
     }
 }
 
-fn deferring() -> Result<Payload, Fault> {
-    return Err(Fault::Unavailable(1_000));
-}
-
-#[allow(unused_imports, reason = "the page imports `swarms` for a later example")]
 fn writing_a_gossip_key() -> Result<(), Fault> {
-    use quorate::cluster::{gossip, registry, swarms};    // with the SDK: quorate_sdk::agent::{…}
+    use quorate::cluster::{gossip, registry};
 
     let key = format!("status/{}", registry::own_name());
     gossip::put(&key, b"idle", &gossip::Replace::Everything, Some(60_000))?;
-    Ok(())
-}
-
-fn finding_agents() -> Result<(), Fault> {
-    let mut found = registry::find(&["review".to_owned()], None, 100)?;
-    found.retain(|agent| agent.status == registry::Status::Up);
-    Ok(())
-}
-
-fn asking_a_swarm() -> Result<(), Fault> {
-    if swarms::get_leader("indexers")?.is_some_and(|leader| leader.is_caller) {
-        let ping = swarms::Message {
-            capability: None,
-            content_type: "text/plain".into(),
-            body: b"ping".to_vec(),
-            timeout_ms: 1_000,
-        };
-        let alive = swarms::gather("indexers", &ping, None)?.replies.len();
-    }
     Ok(())
 }

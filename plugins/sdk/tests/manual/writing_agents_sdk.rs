@@ -1,10 +1,7 @@
 //! The examples of `docs/guides/writing-agents.md` that use the SDK.
 
-use quorate_sdk::agent::{
-    Agent, Payload, Work, council, keys, locks, log, membership, messages, registry, reply, swarms,
-    tasks,
-};
-use quorate_sdk::{Fault, invalid};
+use quorate_sdk::Fault;
+use quorate_sdk::agent::{Agent, Payload, Work, council, log, reply};
 
 mod whole_agent {
     use quorate_sdk::Fault;
@@ -39,38 +36,6 @@ fn reviewing() -> Result<Payload, Fault> {
         Some(output) => Ok(output.into()),
         None => Err(Fault::Internal(format!("task {id} has no result"))),
     }
-}
-
-fn setting_task_options() -> Result<(), Fault> {
-    let mut spec = tasks::Spec::new("review", "main.rs");
-    spec.heartbeat_timeout_ms = Some(5_000);
-    let task = tasks::submit(&spec)?;
-    let holder = tasks::get(&task)?.agent;
-    Ok(())
-}
-
-fn locking() -> Result<(), Fault> {
-    let lock = locks::acquire("flow/release", 0)?.ok_or_else(|| invalid("the lock is taken"))?;
-    keys::put("state", b"released", &keys::Expected::Anything)?;
-    lock.release()?;
-    Ok(())
-}
-
-fn sending() -> Result<(), Fault> {
-    let message = messages::Message {
-        capability: None,
-        content_type: "text/plain".to_owned(),
-        body: b"reload".to_vec(),
-        timeout_ms: 5_000,
-    };
-    messages::send(&registry::own_name(), &message)?;
-    Ok(())
-}
-
-fn joining() -> Result<(), Fault> {
-    membership::join("indexers")?;
-    let members = swarms::members("indexers")?;
-    Ok(())
 }
 
 fn proposing(task: String) -> Result<(), Fault> {
