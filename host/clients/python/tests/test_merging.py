@@ -202,11 +202,11 @@ class Submissions(Case):
         self.assertIsNot(a, b)
 
     async def test_sampled_caller_is_sent_singly_and_others_keep_their_trace_id(self) -> None:
-        with _trace.use_traceparent(_trace.of_unrecorded_call(TRACE)):
+        with _trace.use_traceparent(f"00-{TRACE}-{TRACE[:16]}-00"):
             batch, callers = await self.batch("ab")
         self.assertNotIn("traceparent", batch.http.headers)
         self.assertEqual([task["trace"] for task in batch.body["tasks"]], [TRACE] * 2)
-        with _trace.use_traceparent(parent := _trace.of_task(TRACE, "t1", 1)):
+        with _trace.use_traceparent(parent := f"00-{TRACE}-{'cd' * 8}-01"):
             callers.append(self.submit("c"))
         (single := await self.next()).accept()
         self.assertEqual(single.http.headers["traceparent"], parent)

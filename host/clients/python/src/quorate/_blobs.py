@@ -1,12 +1,9 @@
 """Fetches the blobs that a task needs, and defers the task while no reachable server has one."""
 
-from typing import Any
-
 from ._client import AsyncClient
 from ._errors import QuorateError
 from ._retry_later import RetryLater
 from ._transport import OUTAGE_STATUSES
-from ._values import from_inline
 
 # Answers that a blob is unavailable before its task is deferred. The first node may be cut off.
 _OUTAGE_TRIES = 2
@@ -25,9 +22,3 @@ async def fetch_or_defer(client: AsyncClient, sha256: str) -> bytes:
         if error.status in OUTAGE_STATUSES:
             raise BlobUnavailable(_OUTAGE_DELAY, f"waiting for a blob: {error}") from None
         raise
-
-
-async def load_or_defer(client: AsyncClient, payload: dict[str, Any]) -> bytes:
-    if "blob" in payload:
-        return await fetch_or_defer(client, payload["blob"])
-    return from_inline(payload)

@@ -1,6 +1,5 @@
 """W3C trace context. Uses OpenTelemetry if the application has installed it."""
 
-import hashlib
 import secrets
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -47,17 +46,6 @@ def id_for_task() -> str:
     """The trace id that a node would give to a task that is submitted now."""
     traceparent = current()
     return traceparent[3:35] if traceparent else secrets.token_hex(16)
-
-
-def of_task(trace_id: str, task: str, token: int) -> str | None:
-    """The context of an attempt's span, whose id the node derives in the same way."""
-    span_id = hashlib.sha256(f"{task}/{token}".encode()).hexdigest()[:16]
-    return f"00-{trace_id}-{span_id}-01" if trace_id.strip("0") else None
-
-
-def of_unrecorded_call(trace_id: str) -> str | None:
-    """Keeps the trace id. Nodes read a parent id that repeats its start as "no parent"."""
-    return f"00-{trace_id}-{trace_id[:16]}-00" if trace_id.strip("0") else None
 
 
 @contextmanager

@@ -4,7 +4,6 @@ import uuid
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from functools import partial
 from typing import Any, Self, Unpack
 
 from ._connection import Connection
@@ -139,12 +138,6 @@ class Workflows(Connection):
             query=self._scope(),
             headers={"Idempotency-Key": uuid.uuid4().hex if key is None else key},
         )
-
-    async def _cancelling(self, ids: list[str]) -> list[str]:
-        """Returns those of the tasks that are in a graceful cancel."""
-        parse = partial(shaped, ids=list)
-        answer = await self._http.json("POST", "/v1/tasks:cancelling", parse, {"ids": ids})
-        return list(answer["ids"])
 
     async def _journal_page(self, id: str, after: int) -> dict[str, Any]:
         path = f"/v1/tasks/{segment(id)}/journal"
