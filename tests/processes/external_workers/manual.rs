@@ -13,10 +13,8 @@ use crate::harness::{Program, TestCluster, TestNamespace, finished, write_file};
 use crate::manual::code_block;
 use crate::mounts::has_programs;
 
-const HANDLERS: &str = include_str!("../../../docs/guides/handlers.md");
 const HTTP_WORKER: &str = include_str!("../../../docs/reference/worker-protocol.md");
 const RUST_CLIENT: &str = include_str!("../../../docs/guides/rust-client.md");
-const RUST_SESSIONS: &str = include_str!("../../../docs/guides/rust-client.md");
 
 /// Compiles code, and fails the test unless the page has the same code.
 macro_rules! from_page {
@@ -36,7 +34,7 @@ fn assert_on_page(page: &str, code: &str) {
 async fn rust_worker_shouts() {
     const HANDLER: &str =
         r#"task("shout", |job: Job| async move { Ok(job.text()?.to_uppercase()) })"#;
-    assert_on_page(HANDLERS, HANDLER);
+    assert_on_page(RUST_CLIENT, HANDLER);
 
     let namespace = TestNamespace::shared().await;
     let client = namespace.connect();
@@ -91,7 +89,7 @@ async fn rust_order_ships_and_waits_for_approval() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rust_chat_streams_and_remembers() {
-    from_page! { RUST_SESSIONS:
+    from_page! { RUST_CLIENT:
         async fn chat(job: Job, message: String) -> Result<String, JobError> {
             let reply = job.step("model", || async {
                 let reply = message.to_uppercase();
@@ -105,7 +103,7 @@ async fn rust_chat_streams_and_remembers() {
         }
     }
     async fn render(job: Job) -> Result<String, JobError> {
-        from_page! { RUST_SESSIONS:
+        from_page! { RUST_CLIENT:
             job.step("render", || async {
                 let emitter = job.emitter()?;
                 tokio::task::spawn_blocking(move || emitter.emit("page 1")).await?
@@ -119,7 +117,7 @@ async fn rust_chat_streams_and_remembers() {
     let worker = Worker::new(client.clone()).session("chat", chat).task("render", render);
 
     let check = async || -> Result<(), Box<dyn Error>> {
-        from_page! { RUST_SESSIONS:
+        from_page! { RUST_CLIENT:
             let chat = client.session("chat", "customer-42");
             let turn = chat.send("hello there").await?.id;
 
@@ -157,7 +155,7 @@ async fn rust_support_answers_with_the_words_before_a_stop() {
         message.split_inclusive(' ').try_for_each(|word| job.emit(word))?;
         std::future::pending().await
     }
-    from_page! { RUST_SESSIONS:
+    from_page! { RUST_CLIENT:
         async fn support(job: Job, message: String) -> Result<String, JobError> {
             let key = job.key("pay")?;
             let receipt: String = job.step("pay", || pay(&key)).await?;
@@ -181,7 +179,7 @@ async fn rust_support_answers_with_the_words_before_a_stop() {
         let turn = chat.send("so far").await?.id;
         Reader::of(&client, turn).await.until(&["so ", "far"]).await;
 
-        from_page! { RUST_SESSIONS:
+        from_page! { RUST_CLIENT:
             let stopped = client.session("chat", "customer-42").stop(None).await?;
         }
         assert_eq!(stopped, Some(turn));

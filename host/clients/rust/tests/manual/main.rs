@@ -6,6 +6,4 @@
 #![allow(clippy::print_stdout, reason = "the examples print their results")]
 
 #[rustfmt::skip]
-mod handlers;
-#[rustfmt::skip]
 mod rust_client;

@@ -57,10 +57,6 @@ async fn running_a_worker(client: Client) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn retrying_later() -> Result<(), JobError> {
-    Err(JobError::retry_later(Duration::from_secs(5)))
-}
-
 fn streaming_a_result(worker: Worker) -> Worker {
     worker.task("count", |job: Job| async move {
         for n in 1..=10 {
@@ -152,12 +148,6 @@ async fn joining(job: Job, key: String) -> Result<(), JobError> {
     Ok(())
 }
 
-async fn controlling_a_run(client: Client, id: TaskId) -> Result<(), Box<dyn Error>> {
-    client.signal(id, "approval", "yes".into()).await?;
-    client.cancel(id).await?;
-    Ok(())
-}
-
 async fn compensating(job: Job, key: String) -> Result<(), JobError> {
     let paid = async {
         job.step("charge", || charge_card(&key)).await?;
@@ -190,23 +180,6 @@ async fn submitting_a_graph(client: Client) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-async fn guarding_a_change(job: Job) -> Result<(), JobError> {
-    if job.patched("cool-off").await? {
-        job.sleep("cool-off", Duration::from_secs(3600)).await?;
-    }
-    Ok(())
-}
-
-async fn checking_replay(client: Client) -> Result<(), Box<dyn Error>> {
-    async fn order(job: Job) -> Result<String, JobError> {
-        Ok(String::new())
-    }
-
-    let worker = Worker::new(client).task("order", order);
-    assert!(worker.check_replay().await?.is_empty());
-    Ok(())
-}
-
 async fn serving_a_session(client: Client) -> Result<(), Box<dyn Error>> {
     async fn chat(job: Job, message: String) -> Result<String, JobError> {
         let reply = job.step("model", || async {
@@ -234,12 +207,6 @@ async fn changing_state(job: Job) -> Result<(), JobError> {
 async fn sending_from_a_task(job: Job, message: String) -> Result<(), JobError> {
     job.send("audit", "log", "customer-42", &message).await?;
     job.send_after("remind", "chat", "customer-42", "still there?", Duration::from_secs(86_400)).await?;
-    Ok(())
-}
-
-async fn keeping_a_history(job: Job, message: String) -> Result<(), JobError> {
-    job.state().append("history", &message)?;
-    let recent = job.state().get_last::<String>("history", 20).await?;
     Ok(())
 }
 
