@@ -32,7 +32,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("host/adapters/otlp", &["types"]),
     (
         "host/drivers/runtime",
-        &["types", "policy", "gossip", "ledger", "kernel", "dispatch", "storage", "raft"],
+        &["types", "gossip", "ledger", "kernel", "dispatch", "storage", "raft"],
     ),
     ("host/drivers/bft-runtime", &["types", "signing", "bft", "storage", "runtime"]),
     (
@@ -84,7 +84,7 @@ const LAYERS: &[(&str, &[&str])] = &[
 const EXTERNAL: &[(&str, &[&str])] = &[
     ("openraft", &["raft"]),
     ("quorum-set", &["raft"]),
-    ("openraft-rt", &["storage", "raft", "runtime", "bft-runtime", "node", "sim", "sim-runtime"]),
+    ("openraft-rt", &["storage", "raft", "runtime", "bft-runtime", "sim", "sim-runtime"]),
     ("openraft-rt-tokio", &["node"]),
     ("arc-malachitebft-core-driver", &["bft"]),
     ("arc-malachitebft-core-types", &["bft"]),
@@ -246,49 +246,49 @@ const SYSTEM_MODULES: &[&str] = &[
     "restore",
 ];
 
-/// The modules of the WASM host's `agent`, under the same rule.
+/// The modules of the WASM host's `agent`, under the same rule. Its folders are subjects, not layers.
 const AGENT_MODULES: &[&str] = &[
-    "work",
-    "message",
-    "actions",
-    "workflow",
-    "env",
-    "grants",
-    "settings",
-    "resources",
-    "bindings",
-    "arguments",
-    "rate",
-    "redact",
-    "traces",
-    "console",
-    "output",
-    "layers",
-    "gateway",
-    "tcp",
-    "wasi",
-    "worker_core",
-    "attempt",
-    "process",
-    "state",
-    "host_calls",
-    "http_calls",
-    "blobs",
-    "cluster_calls",
-    "action_calls",
-    "lock_calls",
-    "workflow_calls",
-    "tcp_calls",
-    "source_worker",
-    "metric_calls",
-    "file_calls",
-    "wasi_calls",
-    "standard_calls",
-    "program",
-    "shape",
-    "host",
-    "instance",
-    "interpret",
+    "node/work",
+    "node/message",
+    "node/actions",
+    "node/workflow",
+    "node/env",
+    "node/grants",
+    "node/settings",
+    "store/resources",
+    "store/bindings",
+    "store/arguments",
+    "telemetry/rate",
+    "telemetry/redact",
+    "telemetry/traces",
+    "telemetry/console",
+    "running/output",
+    "source_worker/layers",
+    "source_worker/gateway",
+    "network/tcp",
+    "wasi/context",
+    "workflows/worker_core",
+    "workflows/attempt",
+    "source_worker/process",
+    "store/state",
+    "services/host_calls",
+    "network/http_calls",
+    "services/blob_calls",
+    "services/cluster_calls",
+    "services/action_calls",
+    "services/lock_calls",
+    "workflows/workflow_calls",
+    "network/tcp_calls",
+    "source_worker/core_calls",
+    "telemetry/metric_calls",
+    "wasi/file_calls",
+    "wasi/system_calls",
+    "wasi/standard_calls",
+    "running/program",
+    "running/shape",
+    "running/host",
+    "running/instance",
+    "source_worker/interpret",
 ];
 
 /// The only module that may match the text of our own errors.
@@ -484,17 +484,21 @@ fn absolute_paths<'a>(line: &'a str, module: &[&'a str]) -> Vec<Vec<&'a str>> {
 ///
 /// A path that names no child right after `parent` counts as an import of `parent` itself, because
 /// a re-export or a group in braces could hide a cycle. That is `mod` if `order` lists it, and
-/// otherwise a violation.
+/// otherwise a violation. An entry of `order` may name a module in a folder, as `folder/module`.
 fn upward_imports(crate_sources: &str, parent: &[&str], order: &[&str]) -> Vec<String> {
-    let rank = |child: &str| order.iter().position(|known| *known == child);
+    let order: Vec<Vec<&str>> = order.iter().map(|known| known.split('/').collect()).collect();
+    let rank = |path: &[&str]| order.iter().position(|known| path.starts_with(known));
+    let is_folder = |path: &[&str]| order.iter().any(|known| known.starts_with(path));
+
     let mut violations = Vec::new();
     for (file, code) in sources_below(crate_sources) {
         let segments: Vec<&str> = file.trim_end_matches(".rs").split('/').collect();
-        let Some([child, ..]) = segments.strip_prefix(parent) else { continue };
+        let Some(child @ [_, ..]) = segments.strip_prefix(parent) else { continue };
         if file == "lib.rs" {
             continue;
         }
-        let Some(own) = rank(child) else {
+        // A folder's own file only declares its modules, so it has the lowest rank.
+        let Some(own) = rank(child).or_else(|| is_folder(child).then_some(0)) else {
             violations.push(format!("{file}: not in the order of its modules"));
             continue;
         };
@@ -502,7 +506,7 @@ fn upward_imports(crate_sources: &str, parent: &[&str], order: &[&str]) -> Vec<S
         let module = segments.strip_suffix(&["mod"]).unwrap_or(&segments);
         let is_upward = |path: &Vec<&str>| {
             let Some(inside) = path.strip_prefix(parent) else { return false };
-            let other = inside.first().and_then(|child| rank(child)).or_else(|| rank("mod"));
+            let other = rank(inside).or_else(|| rank(&["mod"]));
             other.is_none_or(|other| other > own)
         };
         for (number, line) in (1..).zip(code.lines().map(str::trim)) {

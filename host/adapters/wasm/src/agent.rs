@@ -6,70 +6,50 @@
 //! unknown state. The next work item gets a new instance. Only a worker from source runs many work
 //! items in one instance, which a [`WorkerPool`] manages.
 //!
-//! Imports run one way. Each module may use only those before it:
+//! | Folder | Subject |
+//! |---|---|
+//! | `node` | What a node sees: work, services, grants and settings |
+//! | `running` | Admission, linking, instances and their output |
+//! | `store` | The data in an instance's store, and the guest's types |
+//! | `services` | Keys, calls, blobs, swarms, tasks and locks |
+//! | `workflows` | Journals and sessions, on the worker core |
+//! | `source_worker` | Python and JavaScript workers from source |
+//! | `network` | Outgoing TCP and HTTP |
+//! | `wasi` | WASI and its drafts |
+//! | `telemetry` | Logs, traces, metrics and redaction |
 //!
-//! 1. The types that a node sees: `work`, `message`, `actions`, `workflow`, `env`, `grants`,
-//!    `settings`.
-//! 2. The types that a guest sees: `resources`, `bindings`, `arguments`.
-//! 3. The parts of a store: `rate`, `redact`, `traces`, `console`, `output`, `layers`, `gateway`,
-//!    `tcp`, `wasi`, `worker_core`, `attempt`, `process`, and `state`, which holds them.
-//! 4. The host interfaces: `host_calls`, `http_calls`, `blobs`, `cluster_calls`, `action_calls`,
-//!    `lock_calls`, `workflow_calls`, `tcp_calls`, `source_worker`, `metric_calls`, `file_calls`,
-//!    `wasi_calls`, `standard_calls`.
-//! 5. Linking, admission and execution: `program`, `shape`, `host`, `instance`, `interpret`.
+//! A module named `*_calls` implements host interfaces for its folder's subject.
+//!
+//! Imports between modules run one way, in an order that `tests/tidy.rs` checks:
+//!
+//! 1. The types in `node`, and the guest's types.
+//! 2. Each subject's part of a store, and `store::state`, which holds the parts.
+//! 3. The `*_calls` modules.
+//! 4. Linking, admission and execution.
 
-mod action_calls;
-pub mod actions;
-mod arguments;
-mod attempt;
-mod bindings;
-mod blobs;
-mod cluster_calls;
-mod console;
-mod env;
-mod file_calls;
-mod gateway;
-mod grants;
-mod host;
-mod host_calls;
-mod http_calls;
-mod instance;
-mod interpret;
-pub(crate) mod layers;
-mod lock_calls;
-mod message;
-mod metric_calls;
-mod output;
-mod process;
-mod program;
-mod rate;
-mod redact;
-mod resources;
-mod settings;
-mod shape;
+mod network;
+mod node;
+mod running;
+mod services;
 mod source_worker;
-mod standard_calls;
-mod state;
-mod tcp;
-mod tcp_calls;
-mod traces;
+mod store;
+mod telemetry;
 mod wasi;
-mod wasi_calls;
-mod work;
-mod worker_core;
-pub mod workflow;
-mod workflow_calls;
+mod workflows;
 
-pub use console::LogLimit;
-pub(crate) use env::NoEnv;
-pub use env::{AgentEnv, ClusterEnv, Level};
-pub use grants::{Grant, Grants, UnknownGrant};
-pub(crate) use host::PROGRAM_NAME;
-pub use host::{AgentComponent, AgentDescriptor, AgentHost};
-pub use instance::{AgentInstance, IMPORT_TIMEOUT_MS, WorkerPool};
-pub use interpret::SharedFolder;
-pub use message::{AgentCall, AgentMessage};
-pub use redact::Redactor;
-pub use settings::AgentSettings;
-pub(crate) use shape::Shape;
-pub use work::{AgentFault, Completion, Turn, Work, WorkKind};
+pub(crate) use node::env::NoEnv;
+pub use node::env::{AgentEnv, ClusterEnv, Level};
+pub use node::grants::{Grant, Grants, UnknownGrant};
+pub use node::message::{AgentCall, AgentMessage};
+pub use node::settings::AgentSettings;
+pub use node::work::{AgentFault, Completion, Turn, Work, WorkKind};
+pub use node::{actions, workflow};
+pub(crate) use running::host::PROGRAM_NAME;
+pub use running::host::{AgentComponent, AgentDescriptor, AgentHost};
+pub use running::instance::{AgentInstance, IMPORT_TIMEOUT_MS, WorkerPool};
+pub(crate) use running::shape::Shape;
+pub use source_worker::interpret::SharedFolder;
+pub(crate) use source_worker::layers::StoredWorker;
+pub use source_worker::layers::{LayerStore, LoadedLayers};
+pub use telemetry::console::LogLimit;
+pub use telemetry::redact::Redactor;

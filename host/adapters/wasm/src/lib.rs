@@ -41,11 +41,10 @@ mod trap;
 #[path = "../tests/guests/mod.rs"]
 mod guests;
 
-pub use agent::layers::{LayerStore, LoadedLayers};
 pub use agent::{
     AgentCall, AgentComponent, AgentDescriptor, AgentEnv, AgentFault, AgentHost, AgentInstance,
-    AgentMessage, AgentSettings, ClusterEnv, Grant, Grants, IMPORT_TIMEOUT_MS, Level, LogLimit,
-    UnknownGrant, Work, WorkKind, WorkerPool,
+    AgentMessage, AgentSettings, ClusterEnv, Grant, Grants, IMPORT_TIMEOUT_MS, LayerStore, Level,
+    LoadedLayers, LogLimit, UnknownGrant, Work, WorkKind, WorkerPool,
 };
 pub use compile::CompileCounts;
 pub use compile::cache::CompileCache;

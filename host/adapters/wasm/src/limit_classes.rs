@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::agent::layers::{LayerStore, StoredWorker};
-use crate::agent::{AgentComponent, AgentHost, Grants, PROGRAM_NAME};
+use crate::agent::{AgentComponent, AgentHost, Grants, LayerStore, PROGRAM_NAME, StoredWorker};
 use crate::compile::CompileCounts;
 use crate::compile::cache::CompileCache;
 use crate::compile::subprocess::CompilerCommand;
