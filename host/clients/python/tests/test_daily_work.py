@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from urllib.parse import urlsplit
 from zoneinfo import ZoneInfo
 
+from spying import spy_on_requests
 from waiting import WAIT, until
 
 import quorate
@@ -77,6 +78,18 @@ class Tasks(Case):
         self.assertEqual(ids(client.tasks(newest=True, limit=150)), submitted[::-1][:150])
         self.assertEqual(client.submit_many("work", []), [])
         self.assertEqual(len(set(client.submit_many("work", ["a", "a"], key="k" * 256))), 2)
+
+    def test_long_listing_takes_large_pages_after_the_first(self):
+        client = self.client
+        client.submit_many("work", range(300))
+        for first in (0, 100, 200):
+            puts = [{"put": {"key": f"k/{first + n}", "value": "x"}} for n in range(100)]
+            client.txn([], puts)
+
+        sent = spy_on_requests(self)
+        self.assertEqual(len(ids(client.tasks())), 300)
+        self.assertEqual(len(client.keys("k/").entries), 300)
+        self.assertEqual([one.path for one in sent], ["/v1/tasks"] * 2 + ["/v1/kv"] * 2)
 
     def test_partial_submission_tells_which_were_accepted(self):
         client = self.client

@@ -50,7 +50,7 @@ async function write(
 }
 
 export async function list(http: Transport, prefix: string, signal?: AbortSignal) {
-  const records = http.pages<GossipRecord>("/v1/gossip", { prefix }, "entries", RECORD, signal);
+  const records = http.pages<GossipRecord>("/v1/gossip", { prefix }, "entries", RECORD, { signal });
   return (await collect(records)).map(entryOf);
 }
 

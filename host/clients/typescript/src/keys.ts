@@ -5,7 +5,7 @@ import type { KeyWriter } from "./key-writer.js";
 import type { DeleteOptions, PutOptions, WatchOptions } from "./options.js";
 import { unlessMissing } from "./problems.js";
 import type { Shape } from "./shape.js";
-import { type Query, segment, type Transport } from "./transport.js";
+import { pageSize, type Query, segment, type Transport } from "./transport.js";
 import { type Change, encode, Entry, type KeyRecord, type Listing } from "./values.js";
 
 const KEY: Shape = { key: "string", value: {}, modified: "string" };
@@ -54,8 +54,11 @@ export async function list(http: Transport, prefix: string): Promise<Listing> {
   type Page = { keys: KeyRecord[]; as_of: string; cursor?: string };
   const request = { method: "GET", path: "/v1/kv" };
   const shape: Shape = { keys: [KEY], as_of: "string" };
-  const read = (cursor?: string) =>
-    http.json<Page>({ ...request, query: http.scope({ prefix, cursor }), shape });
+  const read = (cursor?: string) => {
+    const query = http.scope({ prefix, cursor, limit: pageSize(cursor) });
+    return http.json<Page>({ ...request, query, shape });
+  };
+
   let page = await read();
   const listing: Listing = { entries: [], revision: page.as_of };
   for (; ; page = await read(page.cursor)) {

@@ -7,8 +7,6 @@ import { TASK } from "./shared-waits.js";
 import { type Query, segment, type Transport } from "./transport.js";
 import type { Task } from "./values.js";
 
-// A task's record may hold an input and a result of 64 KiB each.
-const PAGE_TASKS = 100;
 // A node gives a running task three seconds to show whether it has begun a step.
 const CANCEL_WAIT_MS = 4_000;
 
@@ -42,21 +40,14 @@ export async function* list(http: Transport, options: TaskListOptions): AsyncGen
   }
   if (typeof (waiting ?? false) !== "boolean") throw invalid("waiting", "a boolean", waiting);
 
-  const order = newest ? "newest" : undefined;
-  const paging = { order, limit: Math.min(limit, PAGE_TASKS) };
   const query = {
     ...queryWithPaused("tasks", filters),
-    ...paging,
+    order: newest ? "newest" : undefined,
     roots: roots || undefined,
     waiting,
     idempotency_key: key,
   };
-  let left = limit;
-  if (left === 0) return;
-  for await (const task of http.pages<Task>("/v1/tasks", query, "tasks", TASK)) {
-    yield task;
-    if (--left === 0) return;
-  }
+  if (limit > 0) yield* http.pages<Task>("/v1/tasks", query, "tasks", TASK, { limit });
 }
 
 /** To a node, no grace period means no time limit, and 0 means no compensation. */

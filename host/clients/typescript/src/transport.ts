@@ -207,27 +207,31 @@ export class Transport {
     }
   }
 
-  /** Yields the items of a paginated listing. */
+  /** Yields the items of a paginated listing, up to `limit`. */
   async *pages<T>(
     path: string,
     query: Query,
     field: string,
     shape: Shape,
-    signal?: AbortSignal,
+    { signal, limit = Infinity }: { signal?: AbortSignal; limit?: number } = {},
   ): AsyncGenerator<T, void> {
     let cursor: string | undefined;
+    let left = limit;
     do {
       const page = await this.json<Record<string, T[]> & { cursor?: string }>({
         method: "GET",
         path,
-        query: this.scope({ ...query, cursor }),
+        query: this.scope({ ...query, cursor, limit: Math.min(pageSize(cursor), left) }),
         shape: { [field]: [shape] },
         signal,
         warn: emitWarning,
       });
-      yield* page[field] ?? [];
+      const items = page[field] ?? [];
+      yield* items;
+
+      left -= items.length;
       cursor = page.cursor;
-    } while (cursor);
+    } while (cursor && left > 0);
   }
 
   /** Tries the nodes in order until `read` accepts a successful response, or the timeout passes. */
@@ -448,6 +452,11 @@ export class Transport {
     const backoff = Math.min(50 * 2 ** (failures / nodes), 1_000) * (0.5 + Math.random() / 2);
     return Math.max(backoff, Math.min(error.retryAfterMs, 1_000));
   }
+}
+
+/** The first page is small, since its reader may stop early. A node ends a page at about 1 MiB. */
+export function pageSize(cursor: string | undefined): number {
+  return cursor ? 1_000 : 100;
 }
 
 function headersOf(request: Request): Record<string, string> {

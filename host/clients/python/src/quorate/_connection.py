@@ -17,7 +17,6 @@ _TIMEOUT_DEFAULT = 30
 _BLOB_WAIT = 60.0
 # A transfer that stands still for this long, plus a second for each MiB of an upload, has stalled.
 _BLOB_SILENCE = 10.0
-_PAGE_ITEMS = 100
 # These routes take an idempotency key in the body, and refuse another one in the header.
 _KEY_FIELDS = {"/v1/decisions": "key", "/v1/tasks": "idempotency_key"}
 
@@ -141,7 +140,8 @@ class Connection:
 
         query = self._scope(**query)
         while limit != 0:
-            query["limit"] = min(limit or _PAGE_ITEMS, _PAGE_ITEMS)
+            size = page_size(query.get("cursor"))
+            query["limit"] = min(limit or size, size)
             items, query["cursor"] = await self._http.json(
                 "GET", path, parse_page, query=query, warn=True
             )
@@ -156,3 +156,8 @@ class Connection:
 
     def _scope(self, **query: Any) -> dict[str, Any]:
         return {"namespace": self._http.namespace, **query}
+
+
+def page_size(cursor: str | None) -> int:
+    """The first page is small, since its reader may stop early. A node ends a page at about 1 MiB."""
+    return 1_000 if cursor else 100

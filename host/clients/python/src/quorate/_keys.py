@@ -6,7 +6,7 @@ from functools import cached_property, partial
 from typing import Any
 
 from . import _lease
-from ._connection import Connection
+from ._connection import Connection, page_size
 from ._durations import Duration
 from ._errors import NotFoundError
 from ._lease import Lease, Lock
@@ -68,6 +68,7 @@ class Keys(Connection):
         query = self._scope(prefix=prefix)
         listing, query["cursor"] = await self._http.json("GET", "/v1/kv", parse, query=query)
         while query["cursor"]:
+            query["limit"] = page_size(query["cursor"])
             more, query["cursor"] = await self._http.json("GET", "/v1/kv", parse, query=query)
             listing.entries.extend(more.entries)
         return listing

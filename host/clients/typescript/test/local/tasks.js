@@ -4,7 +4,7 @@ import { once } from "node:events";
 
 import { ConflictError, NotFoundError, PermanentError, SubmitManyError } from "quorate";
 
-import { all, patient, problem, range, scenario, until } from "./support.js";
+import { all, cluster, patient, problem, range, scenario, until } from "./support.js";
 
 const idsOf = async (tasks) => (await all(tasks)).map(({ id }) => id);
 
@@ -202,4 +202,21 @@ scenario("a wait ends although a proxy keeps its stream open", async ({ proxy })
     return true;
   });
   assert.equal((await client.wait(id)).state, "cancelled");
+});
+
+scenario("a long listing takes large pages after the first", async ({ client, proxy }) => {
+  const numbers = range(300);
+  await client.submitMany("nobody", numbers);
+  const puts = numbers.map((number) => ({ put: { key: `k/${number}`, value: { text: "" } } }));
+  for (const at of [0, 100, 200]) await client.txn([], puts.slice(at, at + 100));
+
+  // A set leaves out the repeats of a slow request.
+  const urls = new Set();
+  const { client: spied } = await proxy(({ url }) => void urls.add(url));
+  assert.equal((await all(spied.tasks())).length, 300);
+  assert.equal((await all(spied.tasks({ limit: 250 }))).length, 250);
+  assert.equal((await spied.keys("k/")).entries.length, 300);
+
+  const limits = [...urls].map((url) => new URL(url, cluster.url).searchParams.get("limit"));
+  assert.deepEqual(limits, ["100", "1000", "150", "100", "1000"]);
 });
