@@ -12,13 +12,16 @@ interface Loss {
 }
 
 const CIRCULAR: Loss = { what: "a circular reference", advice: "remove it" };
+// A deeper value may be circular.
+const PLAIN_DEPTH_MAX = 100;
 
 /**
  * Like `JSON.stringify`, but refuses a value whose content would be lost. As usual, `toJSON` is
  * honoured, `undefined` is absent or `null`, and an object's methods are left out.
  */
 export function stringify(root: unknown): string {
-  if (typeof root === "string") return JSON.stringify(root);
+  // With a replacer, the engine is many times slower, above all in the sandbox.
+  if (isPlainData(root, 0)) return JSON.stringify(root);
 
   const places = new Map<unknown, { holder: unknown; key: string }>();
   const pathOf = (holder: unknown, key: string): string => {
@@ -44,6 +47,25 @@ export function stringify(root: unknown): string {
     }
     return value;
   });
+}
+
+/** Whether a value has only the types of JSON itself, `undefined` and valid dates. */
+function isPlainData(value: unknown, depth: number): boolean {
+  if (typeof value === "string" || typeof value === "boolean") return true;
+  if (typeof value === "number") return Number.isFinite(value);
+  if (value === null || value === undefined) return true;
+  if (typeof value !== "object" || depth === PLAIN_DEPTH_MAX) return false;
+
+  const prototype: unknown = Object.getPrototypeOf(value);
+  if (prototype === Date.prototype) return !lossOf(value);
+  if ("toJSON" in value || Symbol.toStringTag in value) return false;
+  if (prototype !== Object.prototype && prototype !== Array.prototype) return false;
+
+  const members: unknown[] = Array.isArray(value) ? value : Object.values(value);
+  for (let at = 0; at < members.length; at++) {
+    if (!isPlainData(members[at], depth + 1)) return false;
+  }
+  return true;
 }
 
 /** Like `stringify`, but fails permanently, because another attempt would pass the same value. */

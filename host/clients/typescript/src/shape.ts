@@ -9,9 +9,13 @@ export function hasShape(value: unknown, shape: Shape): boolean {
     return Array.isArray(value) && value.every((item) => hasShape(item, shape[0]));
   }
   if (typeof value !== "object" || value === null || Array.isArray(value)) return false;
-  // A field whose name ends in `?` must be present, but may be null.
-  return Object.entries(shape).every(([name, inner]) => {
-    const field = (value as Record<string, unknown>)[name.replace(/\?$/, "")];
-    return (field === null && name.endsWith("?")) || hasShape(field, inner);
-  });
+
+  for (const name of Object.keys(shape)) {
+    // A field whose name ends in `?` must be present, but may be null.
+    const isNullable = name.endsWith("?");
+    const field = (value as Record<string, unknown>)[isNullable ? name.slice(0, -1) : name];
+    if (field === null && isNullable) continue;
+    if (!hasShape(field, shape[name] as Shape)) return false;
+  }
+  return true;
 }

@@ -8,7 +8,7 @@ import { checkSize, encode } from "../values.js";
 import type { Attempt } from "./attempt.js";
 
 // Commands leave at the end of a turn of the event loop, which a generator may block. So its first
-// parts, and those that follow a blocking step, are sent before it is asked for the next.
+// parts, and those that follow a slow one, are sent before it is asked for the next.
 const URGENT_PARTS = 4;
 // After this many bytes, a call's generator asks whether its reader keeps up.
 const WINDOW_BYTES = 256 << 10;
@@ -36,16 +36,19 @@ export async function drain(parts: Parts, { port, abort: { signal } }: Attempt):
 
   let urgent = URGENT_PARTS;
   let yieldedAt = performance.now();
+  let askedAt = yieldedAt;
   let bytes = 0;
   let windowEnd = WINDOW_BYTES;
   try {
     for (;;) {
       signal.throwIfAborted();
-      const started = performance.now();
-      const pending = iterator.next();
-      if (performance.now() - started >= SLICE_MS) urgent = URGENT_PARTS;
-      const { value, done } = await pending;
+      const { value, done } = await iterator.next();
       signal.throwIfAborted();
+
+      // In the sandbox, each reading of the clock is a call to the host.
+      const now = performance.now();
+      if (now - askedAt >= SLICE_MS) urgent = URGENT_PARTS;
+      askedAt = now;
 
       const part = encodePart(value);
       bytes += part.byteLength;
@@ -57,7 +60,7 @@ export async function drain(parts: Parts, { port, abort: { signal } }: Attempt):
       if (bytes >= windowEnd) {
         windowEnd = bytes + WINDOW_BYTES;
         await port.hold(port.request((request) => ({ await_space: request })));
-      } else if (performance.now() - yieldedAt >= SLICE_MS) {
+      } else if (now - yieldedAt >= SLICE_MS) {
         await port.hold(setImmediate());
         yieldedAt = performance.now();
       }

@@ -1,6 +1,6 @@
 // Inputs, options and answers that must not be misread.
 import assert from "node:assert/strict";
-import { test } from "node:test";
+import { mock, test } from "node:test";
 
 import { Client, Job, Payload, RetryLater, UnavailableError } from "quorate";
 
@@ -94,6 +94,16 @@ scenario("other values keep their JSON", async ({ client }) => {
     ...{ point: new Point(), bare: Object.create(null), boxed: Object(1), "": {} },
   };
   await client.put("a", value);
+  assert.equal((await client.get("a")).text, JSON.stringify(value));
+});
+
+scenario("plain data is encoded without a replacer", async ({ client }) => {
+  const value = { rows: [{ id: 1, at: new Date(0), tags: ["é", null, true], absent: undefined }] };
+  const { mock: stringify } = mock.method(JSON, "stringify");
+  await client.put("a", value).finally(() => stringify.restore());
+
+  const calls = stringify.calls.filter((call) => call.arguments[0] === value);
+  assert.deepEqual(calls.map((call) => call.arguments.length), [1]);
   assert.equal((await client.get("a")).text, JSON.stringify(value));
 });
 
