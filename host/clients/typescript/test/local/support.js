@@ -215,6 +215,6 @@ export function scenario(title, body) {
 
     const skipTime = (ms) => cluster.skipTime(ms, { namespace: settings.namespace });
     const client = cluster.client(settings);
-    await body({ client, serve, start, proxy, relay, warnings, settings, skipTime });
+    await body({ client, serve, start, proxy, relay, warnings, settings, skipTime, mock: t.mock });
   });
 }

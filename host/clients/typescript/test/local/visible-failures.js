@@ -27,7 +27,9 @@ scenario("ten minutes of retries log one stack", async ({ client, serve, skipTim
   }
 });
 
-scenario("a wait that times out names the failure", async ({ client, serve }) => {
+scenario("a wait that times out names the failure", async ({ client, serve, mock }) => {
+  // The read that explains a timeout gives up after a second, which a stalled machine can miss.
+  mock.method(AbortSignal, "timeout", () => new AbortController().signal);
   serve({
     order: (job) => job.step("charge", chargeCard),
     parent: (job) => job.spawn("child", "order", "", { backoffMs: 60_000 }),

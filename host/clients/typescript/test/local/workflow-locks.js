@@ -66,13 +66,16 @@ for (const [form, hold] of Object.entries(FORMS)) {
     assert.deepEqual([results.map(({ text }) => text).sort(), balance], [["false", "true"], 20]);
   });
 
-  scenario(`the end of ${form} throws if the lock was lost`, async ({ client }) => {
+  scenario(`the end of ${form} throws if the lock was lost`, async ({ client, mock }) => {
     await assert.rejects(hold(client, "revoked", (lock) => revoke(client, lock)), {
       name: "LockLostError",
     });
 
-    const freeze = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1_100);
-    await assert.rejects(hold(client, "frozen", freeze, { ttlMs: 1_000 }), { name: "LockLostError" });
+    // A frozen process finds that its clock has jumped.
+    const ttlMs = 60_000;
+    const now = performance.now.bind(performance);
+    const freeze = () => void mock.method(performance, "now", () => now() + ttlMs);
+    await assert.rejects(hold(client, "frozen", freeze, { ttlMs }), { name: "LockLostError" });
   });
 
   scenario(`a step that loses its ${form} is in doubt`, async ({ client, serve }) => {
