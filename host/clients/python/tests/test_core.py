@@ -179,13 +179,18 @@ class Failures(Case):
                 job._execution._layer.link.send("not a batch", b"")
             await job.step("ship", self.note, "ship")
 
-        broken = cluster.worker(namespace=self.namespace)
+        broken = cluster.worker("shop", namespace=self.namespace)
         broken.task(order)
-        id = self.submit("order", heartbeat_timeout=2)
+        id = self.submit("order")
         with self.assertRaisesRegex(QuorateError, "worker core") as raised:
             broken.run()
         self.assertEqual((raised.exception.kind, self.ran), ("internal", ["charge"]))
 
-        self.serve(order)
+        # A registration under the same name ends the lease of the broken worker.
+        restarted = cluster.worker("shop", namespace=self.namespace)
+        restarted.task(order)
+        cluster.start(restarted)
+        self.addCleanup(restarted.stop)
+
         self.result(id)
         self.assertEqual(self.ran, ["charge", "ship"])

@@ -2,6 +2,7 @@
 
 import unittest
 
+from relay import problem
 from test_workflows import WAIT, Case, cluster
 
 from quorate import Cancelled
@@ -40,6 +41,10 @@ class LongJournals(Case):
         def waiting(job):
             job.all([job.start.step(f"step/{number}", int) for number in range(STEPS)])
             job.signal("go")
+
+        # A worker caches nothing if a renewal learns of the suspension before the write does.
+        refusal = problem("invalid", 400, "no renewals")
+        self.relay.rule = lambda request: refusal if b"Renew" in request else None
 
         id = self.start(waiting)
         self.suspended(id, "go")
