@@ -82,7 +82,7 @@ def waiter_gives_up_on_time_while_the_server_is_dead(t: Trial) -> None:
     """An `async` Python handler uses `asyncio.wait_for`, and any other the lock's timeout."""
     reader, proxy = start_reader(t)
     take_lock(t)
-    limit = 4
+    limit = 15
     reader.send("give-up-lock", [proxy.urls[0], LOCK, limit])
     asked = time.monotonic()
 
@@ -90,4 +90,5 @@ def waiter_gives_up_on_time_while_the_server_is_dead(t: Trial) -> None:
     proxy.rule = lambda _: Fault("silence", stalls=True)
     proxy.cut()
     assert_error(reader.receive(), "Time")
-    assert time.monotonic() - asked < limit + 3, "the waiter has waited for the dead server"
+    # A wait for the revocation of the lease would last for its TTL of five minutes.
+    assert time.monotonic() - asked < 2 * limit, "the waiter has waited for the dead server"

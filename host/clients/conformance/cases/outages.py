@@ -183,7 +183,7 @@ def start_failing_run(t: Trial) -> tuple[Run, Job, str]:
 @case(each_style=True, rust="`wait` has no timeout of its own")
 def timed_out_wait_names_the_failing_step(t: Trial) -> None:
     run, reader, url = start_failing_run(t)
-    assert_error(reader.do("wait", [url, run.id, 3]), "charge", OUTAGE)
+    assert_error(reader.do("wait", [url, run.id, VISIBLE_SECONDS]), "charge", OUTAGE)
 
 
 @case()

@@ -272,7 +272,7 @@ class Control:
             elif step == "cancel":
                 client.cancel(name, grace=limit)
             elif step == "give-up-lock":
-                with client.lock(name, timeout=limit):
+                with client.lock(name, ttl=TIMEOUT, timeout=limit):
                     pass
             elif step.startswith("follow"):
                 for part in client.follow(name, **follow_options(step)):
@@ -291,7 +291,7 @@ class Control:
             elif step == "wait":
                 await client.result(name, timeout=limit)
             elif step == "give-up-lock":
-                await asyncio.wait_for(client.lock(name).__aenter__(), limit)
+                await asyncio.wait_for(client.lock(name, ttl=TIMEOUT).__aenter__(), limit)
             elif step.startswith("follow"):
                 async for part in client.follow(name, **follow_options(step)):
                     self.say({"text": part.text, "attempt": part.attempt, "offset": part.offset})

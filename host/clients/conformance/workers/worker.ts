@@ -121,7 +121,7 @@ async function read(step: string, [url, name, limit]: [string, string, number], 
     } else if (step === "cancel") {
       await client.cancel(name, limit === null ? {} : { graceMs: limit * 1_000 });
     } else if (step === "give-up-lock") {
-      await client.lock(name, { timeoutMs: limit * 1_000 });
+      await client.lock(name, { ttlMs: TIMEOUT_MS, timeoutMs: limit * 1_000 });
     } else if (step.startsWith("follow")) {
       const options = step === "follow-restarts" ? { restarts: true } : {};
       for await (const { text, attempt, offset } of await client.follow(name, options)) {
