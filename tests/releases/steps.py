@@ -211,17 +211,16 @@ def manual(setup: Setup) -> Outcomes:
     return outcomes
 
 
-def conformance_cases(setup: Setup, workers: dict[str, Command]) -> Outcomes:
-    clients = checkout(setup) / "host/clients"
-
-    command: Command = [sys.executable, "-m", "conformance", setup.quorate, "-k", setup.pattern]
+def conformance_cases(setup: Setup, suite: Path, workers: dict[str, Command]) -> Outcomes:
+    command: Command = [sys.executable, "-m", suite.name, setup.quorate, "-k", setup.pattern]
     for language, worker in workers.items():
         command += [f"--{language}", shlex.join(map(str, worker))]
-    status, output = run(command, clients)
+    status, output = run(command, suite.parent)
 
     outcomes: Outcomes = {}
-    # A failure's evidence follows its line, up to the next verdict.
-    for block in re.split(r"(?m)^(?=(?:ok|FAILED|n/a) )", output):
+    # A failure's evidence follows its line, up to the next verdict. The summary repeats those lines.
+    verdicts = output.partition("== the failures")[0]
+    for block in re.split(r"(?m)^(?=(?:ok|FAILED|n/a) )", verdicts):
         if found := re.match(r"(ok|FAILED) +(\S+(?: \(poll\))?) +(\S*)", block):
             outcomes[f"{found[2]} {found[3]}"] = None if found[1] == "ok" else block
 
@@ -230,6 +229,20 @@ def conformance_cases(setup: Setup, workers: dict[str, Command]) -> Outcomes:
     if not (has_finished or is_empty):
         outcomes["conformance"] = f"exit status {status}\n{output[-4000:]}"
     return outcomes
+
+
+def suite_with_current_proxy(setup: Setup) -> Path:
+    """Returns the release's conformance suite, with a proxy that reads the streams of workers."""
+    clients = setup.out / "conformance"
+    shutil.rmtree(clients, ignore_errors=True)
+    shutil.copytree(checkout(setup) / "host/clients", clients)
+
+    # The suite's own imports are relative, so it can leave its name to today's.
+    suite = (clients / "conformance").rename(clients / "released_conformance")
+    shutil.copytree(CLIENTS / "conformance", clients / "conformance")
+    shutil.copy(CLIENTS / "worker_frames.py", clients)
+    shutil.copy(HERE / "stream_proxy.py", suite / "proxy.py")
+    return suite
 
 
 def conformance(setup: Setup) -> Outcomes:
@@ -247,7 +260,7 @@ def conformance(setup: Setup) -> Outcomes:
         "python": [python_environment(setup) / "venv/bin/python", sources / "worker.py"],
         "typescript": ["node", folder / "plain/conformance.js"],
     }
-    return conformance_cases(setup, workers)
+    return conformance_cases(setup, suite_with_current_proxy(setup), workers)
 
 
 @cache
@@ -289,7 +302,8 @@ def rust(setup: Setup) -> Outcomes:
     programs = build_rust(setup)
     tour = as_one_test(setup, "tour", setup.in_cluster(programs["tour"]), setup.out)
     workers: dict[str, Command] = {"rust": [programs["conformance_worker"]]}
-    return tour | conformance_cases(setup, workers)
+    suite = checkout(setup) / "host/clients/conformance"
+    return tour | conformance_cases(setup, suite, workers)
 
 
 def python_interpreters(setup: Setup) -> tuple[Command, Command]:
