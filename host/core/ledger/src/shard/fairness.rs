@@ -9,6 +9,7 @@ mod keys;
 mod limits;
 mod order;
 mod quotas;
+mod rescans;
 
 use std::sync::Arc;
 
@@ -45,8 +46,9 @@ impl Fairness {
     }
 
     /// The earliest time at which a sweep has work to do.
-    pub(super) fn next_due(&self) -> Option<Time> {
-        self.quotas.next_due().into_iter().chain(self.keys.next_due()).min()
+    pub(super) fn next_due(&self, now: Time) -> Option<Time> {
+        let rescan = self.keys.has_rescans().then_some(now);
+        [self.quotas.next_due(), self.keys.next_due(), rescan].into_iter().flatten().min()
     }
 
     pub(super) fn on_transition(&mut self, transition: &Transition<'_>) {
@@ -61,6 +63,11 @@ impl Fairness {
     /// Wakes the delayed tasks and the keys that are due.
     pub(super) fn advance(&mut self, now: Time) {
         self.keys.advance(&self.quotas, now);
+    }
+
+    /// Brings further keys in line with a quota that has changed.
+    pub(super) fn continue_rescan(&mut self, now: Time) {
+        self.keys.continue_rescan(&self.quotas, now);
     }
 
     /// Drops one debt that is paid. Returns whether there was any.

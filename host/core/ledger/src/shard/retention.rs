@@ -33,6 +33,7 @@ impl Shard {
     pub(super) fn sweep(&mut self, at: ApplyAt, rule: Eviction, events: &mut Events) -> Outcome {
         let now = at.now;
         self.fairness.advance(now);
+        self.fairness.continue_rescan(now);
 
         let mut dead = 0;
         let mut purged = 0;
@@ -81,7 +82,7 @@ impl Shard {
             excess(&self.tasks, &self.journals, Eviction::FromLargest).map(|_task| now),
             self.archive.next_due(),
             self.journals.next_due(now),
-            self.fairness.next_due(),
+            self.fairness.next_due(now),
             self.sessions.next_due().map(|(due, _id)| *due),
             self.streams.next_due(),
         ];

@@ -1,4 +1,4 @@
-//! The counts of one fairness key's tasks, and their sum for the demand of each queue.
+//! The counts of one fairness key's tasks, and their sums for each queue and each quota.
 
 use std::sync::Arc;
 
@@ -11,9 +11,44 @@ use quorate_types::quota::QuotaUsage;
 use super::quotas::{QuotaTable, Rule};
 use crate::maps::slot;
 
-pub(super) fn count(usage: &mut QuotaUsage, is_running: bool, is_added: bool) {
+fn count(usage: &mut QuotaUsage, is_running: bool, is_added: bool) {
     let count = if is_running { &mut usage.running } else { &mut usage.waiting };
     *count = if is_added { *count + 1 } else { count.saturating_sub(1) };
+}
+
+/// For each quota on keys, the tasks of all keys that match it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Totals(OrdMap<Arc<ScopedName>, QuotaUsage>);
+
+impl Totals {
+    pub(super) fn get(&self, quota: &ScopedName) -> QuotaUsage {
+        self.0.get(quota).copied().unwrap_or_default()
+    }
+
+    pub(super) fn count_task(&mut self, rule: &Rule, is_running: bool, is_added: bool) {
+        let mut total = self.get(&rule.id);
+        count(&mut total, is_running, is_added);
+        self.store(rule, total);
+    }
+
+    pub(super) fn add(&mut self, rule: &Rule, usage: QuotaUsage) {
+        let mut total = self.get(&rule.id);
+        total.running += usage.running;
+        total.waiting += usage.waiting;
+        self.store(rule, total);
+    }
+
+    pub(super) fn reset(&mut self, rule: &Rule) {
+        self.0.remove(&rule.id);
+    }
+
+    fn store(&mut self, rule: &Rule, total: QuotaUsage) {
+        if total == QuotaUsage::default() {
+            self.reset(rule);
+        } else {
+            self.0.insert(Arc::clone(&rule.id), total);
+        }
+    }
 }
 
 /// The number of tasks that the quotas of their keys allow to start, by namespace and queue.

@@ -5,6 +5,7 @@
 //! back is not, so its backlog costs nothing to skip.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,9 +15,10 @@ use quorate_types::queue::ScopedName;
 use quorate_types::quota::QuotaUsage;
 use quorate_types::{Requirements, TaskId, Time};
 
-use super::key_counts::{KeyCounts, Startable, count};
+use super::key_counts::{KeyCounts, Startable, Totals};
 use super::order::Turn;
 use super::quotas::{QuotaTable, Rule};
+use super::rescans::{Rescan, Rescans};
 use crate::limits::SWEEP_MAX;
 use crate::maps::count_down;
 use crate::set_hash::digest_of;
@@ -116,8 +118,8 @@ pub(crate) struct KeyIndex {
     asleep: OrdSet<(Time, Key)>,
     /// The leased tasks that have a key, by namespace.
     running: OrdMap<String, u64>,
-    /// The tasks of all keys that match a quota.
-    totals: OrdMap<Arc<ScopedName>, QuotaUsage>,
+    pub(super) totals: Totals,
+    rescans: Rescans,
     pub(super) startable: Startable,
     /// The latest `served`.
     latest: Hint<Time>,
@@ -135,10 +137,6 @@ impl KeyIndex {
 
     pub(crate) fn running_in(&self, namespace: &str) -> u64 {
         self.running.get(namespace).copied().unwrap_or(0)
-    }
-
-    pub(super) fn total(&self, quota: &ScopedName) -> QuotaUsage {
-        self.totals.get(quota).copied().unwrap_or_default()
     }
 
     /// The requirements of the tasks that wait, whether or not any of them may start.
@@ -232,17 +230,9 @@ impl KeyIndex {
             (false, _) => {}
         }
         for rule in quotas.of_key(key).filter(|rule| rule.covers_queue(queue)) {
-            let mut total = self.total(&rule.id);
-            count(&mut total, is_running, is_added);
-            self.store_total(rule, total);
-        }
-    }
-
-    fn store_total(&mut self, rule: &Rule, total: QuotaUsage) {
-        if total == QuotaUsage::default() {
-            self.totals.remove(&rule.id);
-        } else {
-            self.totals.insert(Arc::clone(&rule.id), total);
+            if !self.rescans.will_visit(rule, key) {
+                self.totals.count_task(rule, is_running, is_added);
+            }
         }
     }
 
@@ -427,7 +417,7 @@ impl KeyIndex {
         }
     }
 
-    /// Lists the keys that either definition matches again, and counts the tasks of the new one.
+    /// Begins to list the keys that either definition matches again, and to count their tasks.
     pub(super) fn on_quota_changed(
         &mut self,
         old: Option<&Rule>,
@@ -435,29 +425,42 @@ impl KeyIndex {
         quotas: &QuotaTable,
         now: Time,
     ) {
-        for (rule, is_new) in [(old, false), (new, true)] {
-            let Some((rule, pattern)) = rule.and_then(|it| Some((it, it.quota.key.as_deref()?)))
-            else {
-                continue;
-            };
-            let first =
-                Arc::new(ScopedName::new(&rule.id.namespace, rule.prefix().unwrap_or(pattern)));
-            let matches = |key: &ScopedName| {
-                key.namespace == first.namespace
-                    && rule.prefix().map_or(key.name == pattern, |it| key.name.starts_with(it))
-            };
-            let (names, mut total) = (self.names.clone(), QuotaUsage::default());
-            for (_name, key) in
-                names.range(Arc::clone(&first)..).take_while(|(name, _)| matches(name))
-            {
-                let usage =
-                    self.keys.get(key).map(|it| it.counts.usage_under(rule)).unwrap_or_default();
-                total.running += usage.running;
-                total.waiting += usage.waiting;
-                self.refresh(*key, quotas, now);
-            }
-            self.store_total(rule, if is_new { total } else { QuotaUsage::default() });
+        if let Some(old) = old {
+            self.totals.reset(old);
         }
+
+        let rescans: BTreeSet<_> = old.into_iter().chain(new).filter_map(Rescan::of).collect();
+        for rescan in rescans {
+            self.rescan_from(&rescan.first_name(), rescan, quotas, now);
+        }
+    }
+
+    pub(super) fn has_rescans(&self) -> bool {
+        self.rescans.first().is_some()
+    }
+
+    pub(super) fn continue_rescan(&mut self, quotas: &QuotaTable, now: Time) {
+        if let Some((rescan, next)) = self.rescans.first().cloned() {
+            self.rescan_from(&next, rescan, quotas, now);
+        }
+    }
+
+    /// Visits at most `SWEEP_MAX` keys, and notes where the next sweep continues.
+    fn rescan_from(&mut self, start: &ScopedName, rescan: Rescan, quotas: &QuotaTable, now: Time) {
+        let names = self.names.clone();
+        let later = names.range(Arc::new(start.clone())..);
+        let mut matching = later.take_while(|(name, _key)| rescan.matches(name));
+        let rule = rescan.current_rule(quotas);
+
+        for (_name, key) in matching.by_ref().take(SWEEP_MAX) {
+            if let Some((rule, state)) = rule.zip(self.keys.get(key)) {
+                self.totals.add(rule, state.counts.usage_under(rule));
+            }
+            self.refresh(*key, quotas, now);
+        }
+
+        let next = matching.next().map(|(name, _key)| Arc::clone(name));
+        self.rescans.set_next(rescan, next);
     }
 
     /// The earliest time at which [`Self::advance`] has work to do.
@@ -475,7 +478,7 @@ impl KeyIndex {
         if self.next_wake().is_none_or(|time| time > now) {
             return;
         }
-        let mut woken = std::collections::BTreeSet::new();
+        let mut woken = BTreeSet::new();
         for _task in 0..SWEEP_MAX {
             let Some(due) = self.delayed.get_min().filter(|(from, _)| *from <= now).cloned() else {
                 break;

@@ -163,7 +163,7 @@ impl<'a> Limiter<'a> {
     /// All tasks that a quota covers.
     pub(crate) fn total_usage(self, id: &ScopedName) -> QuotaUsage {
         let shared = self.quotas.rules().get(id).filter(|rule| rule.quota.key.is_none());
-        shared.map_or_else(|| self.keys.total(id), |rule| self.usage(rule, ""))
+        shared.map_or_else(|| self.keys.totals.get(id), |rule| self.usage(rule, ""))
     }
 
     /// A queue's running tasks, plus the ready ones that its quotas would let start. Fairness keys

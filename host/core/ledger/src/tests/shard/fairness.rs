@@ -1,6 +1,7 @@
 //! Fairness keys and quotas.
 
 mod demand;
+mod rescans;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
