@@ -2,10 +2,13 @@
 //! request if detected at once, and is the last event otherwise. Shutdown ends the stream.
 
 use std::marker::PhantomData;
+use std::task::{Poll, ready};
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::response::sse::{Event as SseEvent, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
+use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
 use quorate_types::problem::Problem;
 use quorate_types::service::Source;
@@ -25,6 +28,10 @@ const EARLY_ERROR_WAIT: Duration = Duration::from_millis(100);
 
 /// Keepalive interval of an idle stream. A client may treat three misses as a lost connection.
 const KEEPALIVE: Duration = Duration::from_secs(10);
+
+/// Events that are ready share a chunk until it has this size. A reader pays for each chunk: a hosted
+/// worker, for example, with a turn of its event loop and several calls to the host.
+const CHUNK_BYTES: usize = 16 << 10;
 
 pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 const PROBLEM: &str = "problem";
@@ -62,7 +69,37 @@ fn respond<E>(
     events: impl Stream<Item = Result<SseEvent, axum::Error>> + Send + 'static,
 ) -> Events<E> {
     let events = Sse::new(events).keep_alive(KeepAlive::new().interval(KEEPALIVE));
-    Events(events.into_response(), PhantomData)
+    let join = |body: Body| Body::from_stream(join_ready(body.into_data_stream()));
+    Events(events.into_response().map(join), PhantomData)
+}
+
+/// Joins the parts that are ready, and never waits for a further one.
+fn join_ready<E>(
+    parts: impl Stream<Item = Result<Bytes, E>> + Unpin,
+) -> impl Stream<Item = Result<Bytes, E>> {
+    let mut parts = parts.fuse();
+    let mut error = None;
+
+    futures::stream::poll_fn(move |cx| {
+        if let Some(error) = error.take() {
+            return Poll::Ready(Some(Err(error)));
+        }
+
+        let mut chunk = match ready!(parts.poll_next_unpin(cx)) {
+            Some(Ok(first)) if first.len() < CHUNK_BYTES => BytesMut::from(first),
+            other => return Poll::Ready(other),
+        };
+        while chunk.len() < CHUNK_BYTES
+            && error.is_none()
+            && let Poll::Ready(Some(part)) = parts.poll_next_unpin(cx)
+        {
+            match part {
+                Ok(part) => chunk.extend_from_slice(&part),
+                Err(cause) => error = Some(cause),
+            }
+        }
+        Poll::Ready(Some(Ok(chunk.freeze())))
+    })
 }
 
 fn encode<E: EventData>(item: Item<E>) -> Result<SseEvent, axum::Error> {
@@ -149,5 +186,42 @@ impl<T> SseSource<T> {
                 () = self.closing.wait() => None,
             },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{FutureExt as _, stream};
+
+    use super::*;
+
+    #[derive(Serialize, JsonSchema)]
+    struct Number(usize);
+
+    impl EventData for Number {
+        const NAMES: &'static [&'static str] = &["number"];
+    }
+
+    #[tokio::test]
+    async fn ready_events_share_chunks_and_wait_for_no_later_one() {
+        let events = stream::iter(0..1_000).map(|number| Ok((None, Number(number))));
+        let response = sse(events.chain(stream::pending())).into_response();
+        let mut body = response.into_body().into_data_stream();
+
+        let mut chunks = Vec::new();
+        while let Some(chunk) = body.next().now_or_never() {
+            chunks.push(chunk.expect("an open stream").expect("no error"));
+        }
+
+        let expected = (0..1_000).map(|number| format!("event: number\ndata: {number}\n\n"));
+        assert_eq!(chunks.concat(), expected.collect::<Vec<_>>().concat().as_bytes());
+        assert_eq!(chunks.len(), 2);
+    }
+
+    #[tokio::test]
+    async fn error_follows_the_parts_before_it() {
+        let parts = stream::iter([Ok("a".into()), Ok("b".into()), Err("broken")]);
+        let chunks: Vec<_> = join_ready(parts).collect().await;
+        assert_eq!(chunks, [Ok("ab".into()), Err("broken")]);
     }
 }
