@@ -1,4 +1,6 @@
 //! The attempts of a worker from source that share an instance, and those that must not.
+//!
+//! Attempts that must share need a paused clock, because the pool adds an instance after any stall.
 
 use quorate_types::{Payload, TaskId};
 use quorate_wasm::{AgentFault, AgentHost, AgentLimits, Grants, Level};
@@ -38,7 +40,7 @@ fn is_interrupted(outcome: &Result<Payload, AgentFault>) -> bool {
     matches!(outcome, Err(AgentFault::Interrupted(_)))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn attempts_share_an_instance_and_get_their_own_outcomes() {
     let worker = Worker::new(&[Await, RETURN_BOTH, Finish], Grants::NONE);
     let [first, second] = [worker.call(), worker.call()];
@@ -83,7 +85,7 @@ async fn isolated_capability_gets_an_instance_for_each_attempt() {
     assert_eq!(worker.instances(), 3);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cancel_leaves_the_other_attempt_running() {
     let end_first = Send(r#"[[1, "end"]]"#, "");
     let script = [Await, REPORT_FIRST, AwaitStop(1), end_first, RETURN_SECOND, Finish];
@@ -120,7 +122,7 @@ async fn handler_that_ignores_its_cancel_retires_the_instance_without_harming_an
     assert_eq!(blamed, [TaskId(1)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn trap_charges_no_task_until_it_fails_alone() {
     let worker = Worker::new(&[Await, Trap], Grants::NONE);
 
@@ -136,7 +138,7 @@ async fn trap_charges_no_task_until_it_fails_alone() {
     assert_eq!(worker.instances(), 3);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn crash_shows_a_caller_nothing_of_an_attempt_that_has_ended() {
     let return_first = Send(r#"[[1, {"return": {"result": [0, 0]}}], [1, "end"]]"#, "");
     let end_second = Send(r#"[[2, "end"]]"#, "");
@@ -165,7 +167,7 @@ async fn instance_that_has_reached_its_memory_limit_takes_no_more_attempts() {
     assert_eq!(worker.instances(), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn endless_loop_interrupts_a_shared_instance() {
     let host = small_host();
     let worker = Worker::on(&host, &[Await, Spin], Grants::NONE);
@@ -175,7 +177,7 @@ async fn endless_loop_interrupts_a_shared_instance() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn memory_limit_scales_with_the_attempts() {
     let host = small_host();
     let script = [Await, Grow(150), RETURN_BOTH, Finish];
@@ -190,7 +192,7 @@ async fn memory_limit_scales_with_the_attempts() {
     assert!(reason.contains("reached its memory limit of 6 MiB"), "{reason}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn exhausted_memory_interrupts_a_shared_instance() {
     let host = small_host();
     let worker = Worker::on(&host, &[Await, Grow(120), Grow(120)], Grants::NONE);
