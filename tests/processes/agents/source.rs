@@ -61,7 +61,16 @@ fn deploy(cluster: &TestCluster, version: &Version) {
 }
 
 async fn api(cluster: &TestCluster, path: &str, body: Option<Value>) -> Option<Value> {
-    let url = format!("{}/v1/{path}", cluster.urls()[0]);
+    api_at(cluster, 0, path, body).await
+}
+
+async fn api_at(
+    cluster: &TestCluster,
+    node: usize,
+    path: &str,
+    body: Option<Value>,
+) -> Option<Value> {
+    let url = format!("{}/v1/{path}", cluster.urls()[node]);
     let request = body.map_or_else(|| http().get(&url), |body| http().post(&url).json(&body));
     let request = request.bearer_auth(cluster.token());
     let response = request.send().await.ok()?.error_for_status().ok()?;
@@ -99,12 +108,15 @@ impl Attempt {
 }
 
 async fn begin(cluster: &TestCluster, version: &Version) -> Attempt {
-    until_async("replicas with the version", async || {
-        let agents = api(cluster, "agents?capability=flow", None).await?;
-        let mut up = agents["agents"].as_array()?.iter().filter(|it| it["status"] == "up");
-        up.all(|agent| agent["version"] == *version.name).then_some(())
-    })
-    .await;
+    // The shard's leader grants the lease from its own copy of the agents, and any node may lead.
+    for node in 0..cluster.urls().len() {
+        until_async("replicas with the version", async || {
+            let agents = api_at(cluster, node, "agents?capability=flow", None).await?;
+            let mut up = agents["agents"].as_array()?.iter().filter(|it| it["status"] == "up");
+            up.all(|agent| agent["version"] == *version.name).then_some(())
+        })
+        .await;
+    }
 
     let spec = TaskSpec { capabilities: vec!["flow".to_owned()], ..TaskSpec::default() };
     let task = cluster.client.submit(spec).await.expect("submitted").id;
