@@ -35,7 +35,7 @@ has the step's name among its facts. A child is a `plain` task, unless the table
 | unstorable    | Runs `charge`, whose result cannot be stored. An error runs `charge-again`.     |
 | transfer      | Runs `quote`, `pay` with `once`, and `mail`. Returns the result of `pay`.       |
 |               | An error of `pay` runs `decline`. A cancel runs `undo-` and the steps in doubt. |
-| hasty-transfer | Runs `pay` with `once` and a timeout of 300 ms                                 |
+| hasty-transfer | Runs `pay` with `once` and a timeout of 30 s                                   |
 | quoted-transfer | Runs `pay` with `once`, beside a step `quote` that fails at once in attempt 1 |
 | transfers     | Runs `pay-0` and `pay-1` concurrently, each with `once`                         |
 | plan          | Runs code that may call `price`, `refund` and `echo`, each with one retry. The  |

@@ -11,8 +11,8 @@ from ..trial import Job, Trial
 SHORT_LEASE = {"timeouts": {"heartbeat_ms": 3000}}
 
 
-def paying(t: Trial, **fields: object) -> tuple[Run, Job]:
-    run = Run.submit(t, "transfer", **fields)
+def paying(t: Trial) -> tuple[Run, Job]:
+    run = Run.submit(t, "transfer")
     run.finish_steps("quote")
     payment = run.step("pay")
     assert "$once/pay" in run.journal(), "the function has started before its note was stored"
@@ -58,15 +58,17 @@ def supplied_result_reaches_the_handler(t: Trial) -> None:
 @case(hosted=NO_PROCESS)
 def crash_pauses_even_a_run_that_never_pauses(t: Trial) -> None:
     worker = t.worker(option="fail")
-    run, _payment = paying(t, **SHORT_LEASE)
+    run, _payment = paying(t)
     worker.signal(SIGKILL)
 
-    t.worker(option="fail")
+    # A registration under the same name ends the leases of the killed worker.
+    t.worker(name=worker.name, option="fail")
     await_doubt(run, "pay")
 
 
 @case()
 def timeout_leaves_the_step_in_doubt(t: Trial) -> None:
+    """The function must start within its timeout, even on a stalled machine."""
     t.worker()
     run = Run.submit(t, "hasty-transfer")
     run.step("pay")

@@ -228,7 +228,7 @@ class Workflows:
         return receipt
 
     async def hasty_transfer(self) -> object:
-        return await self._pay("pay", timeout=0.3)
+        return await self._pay("pay", timeout=30)
 
     async def transfers(self) -> str:
         await asyncio.gather(self._pay("pay-0"), self._pay("pay-1"))

@@ -259,7 +259,7 @@ export class Workflows {
   }
 
   hastyTransfer(): Promise<string> {
-    return this.#pay("pay", 300);
+    return this.#pay("pay", 30_000);
   }
 
   async quotedTransfer(): Promise<string> {

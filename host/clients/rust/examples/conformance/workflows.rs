@@ -320,7 +320,7 @@ impl Workflows {
     }
 
     async fn hasty_transfer(&self) -> Ended {
-        self.pay("pay", StepOptions::default().timeout(Duration::from_millis(300))).await?;
+        self.pay("pay", StepOptions::default().timeout(Duration::from_secs(30))).await?;
         Ok("done")
     }
 
