@@ -106,6 +106,11 @@ fn worker_nodes_join_host_agents_and_are_removed() {
     lan.set_records("worker-7", &[2]);
     let peer = by_hand.run(&steps.take("node key"));
     server.run(&steps.take("member add").replace("PEER", &peer));
+    let listed = server.run("quorate member ls -o json");
+    let listed: Value = serde_json::from_str(&listed).expect("JSON");
+    let added = listed["members"].as_array().and_then(|members| members.last()).expect("a member");
+    assert!(added["node"] == 7 && added["restriction"].is_object(), "{added}");
+
     let own = server.run("quorate node key /srv/quorate/key");
     let settings = fs::read_to_string(server.path("/srv/quorate/node.toml")).expect("a config");
     let cluster = settings.lines().find_map(|line| line.strip_prefix("id = ")).expect("an id");

@@ -301,7 +301,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Post "/v1/cluster/compact", ADMIN, Cluster, compaction::compact(),
         "erase deleted data from every node; check `complete` in the response"),
     route!(Post "/v1/cluster/members", ADMIN, Cluster, membership::add(body),
-        "add a node, or update its address: {id, name, peer, address, role}"),
+        "add a node, or update its address: {id, name, peer, address, role, unrestricted}"),
     route!(Delete "/v1/cluster/members/{id}", ADMIN, Cluster, membership::remove(),
         "remove a node that votes in no group").params(&[ACCEPT_DATA_LOSS])
         .variable::<NodeId>(),

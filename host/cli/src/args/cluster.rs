@@ -384,6 +384,10 @@ in its config file. To make it a voter: quorate cluster voters set …")]
         /// Role of the node. A worker's config file needs `role = "worker"` under `[node]`.
         #[arg(long, default_value = "server", value_parser = node_role())]
         role: NodeRole,
+        /// Trust a new worker fully, so that anyone who controls it is an administrator. By
+        /// default, it has the rights of a `worker` token. An existing member keeps its rights.
+        #[arg(long)]
+        unrestricted: bool,
     },
     /// Limit a worker node to the rights of a `worker` token, or change its restriction.
     ///

@@ -109,7 +109,8 @@ impl LocalCluster {
             for index in batch {
                 let node = &self.nodes[*index];
                 if let (None, Some(new)) = (&node.child, &node.join) {
-                    client.add_worker(new.id, &new.name, &new.peer, &new.address.into()).await?;
+                    let address = new.address.into();
+                    client.add_unrestricted_worker(new.id, &new.name, &new.peer, &address).await?;
                     // Without the copy, the worker compiles for itself.
                     copy_compile_cache(&self.nodes[0].file, &node.file).ok();
                     self.start_node(*index)?;

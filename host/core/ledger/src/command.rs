@@ -221,6 +221,9 @@ pub enum ClusterCommand {
     RecordBackup(Time),
     /// Drains a node until this incarnation of it ends.
     Stopping(NodeId, Incarnation),
+    /// Like `AdmitWorker`, and gives a new member the default restriction. An existing member keeps
+    /// its rights.
+    AdmitRestricted(ClusterMember),
 }
 
 /// A member of the cluster.

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use quorate_client::{Client, Job, JobError, Worker};
+use quorate_node::NodeConfig;
 use quorate_node::builtin::testing::WORKFLOW_PROBE;
 use quorate_types::service::Consistency::Linearizable;
-use quorate_types::{Payload, TaskId, TaskSpec, TaskState};
+use quorate_types::{NodeId, Payload, TaskId, TaskSpec, TaskState};
 
 use super::{start, upgrade_node};
 use crate::compat::fixture::raise_to_newest;
@@ -92,9 +93,16 @@ async fn rust_worker_finishes_the_runs_of_a_released_host() {
     let mut cluster = create_cluster_with_own_caches(QUORATE.as_ref(), &spec);
     cluster.add_workers(&[worker(&[], vec![probe])]).expect("a config");
 
-    let [mut server, mut host] = [0, 1].map(|node| start(&released, dir.path(), node));
-    cluster.wait_all_ready(TIMEOUT).await.expect("the released nodes are ready");
+    let mut server = start(&released, dir.path(), 0);
+    cluster.wait_ready(0, TIMEOUT).await.expect("the released server is ready");
     let client = client([cluster.urls().remove(0)], cluster.token());
+
+    // `wait_all_ready` would send the field `unrestricted`, which the release rejects.
+    let config = NodeConfig::read(&dir.path().join("node-2/node.toml")).expect("a valid config");
+    let own = config.members.iter().find(|member| member.id == 2).expect("its own entry");
+    client.add_worker(NodeId(2), &own.name, &own.peer, &own.address).await.expect("admitted");
+    let mut host = start(&released, dir.path(), 1);
+    cluster.wait_ready(1, TIMEOUT).await.expect("the released host is ready");
 
     let mut runs = Vec::new();
     for script in [WAITS, PATCH, RACE, FAILURES, CANCEL] {

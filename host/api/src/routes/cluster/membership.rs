@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_types::access::Joiner;
 use quorate_types::address::Address;
 use quorate_types::doctor::DrainProgress;
+use quorate_types::feature_level::FEATURE_LEVEL_SAFE_RUNS;
 use quorate_types::http::Cluster;
 use quorate_types::member::{
     MemberDetails, MemberRequest, NewLeader, NewLevel, NewVoters, NodeRequest, NodeRole,
@@ -12,9 +13,9 @@ use quorate_types::member::{
 };
 use quorate_types::problem::ProblemKind;
 use quorate_types::restriction::{Restriction, WithRestriction};
-use quorate_types::service::op;
+use quorate_types::service::{Consistency, op};
 use quorate_types::time::micros;
-use quorate_types::{NodeId, Request, RequestError};
+use quorate_types::{GroupId, NodeId, Request, RequestError};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
@@ -42,6 +43,9 @@ pub(crate) struct MemberBody {
     peer: String,
     address: Address,
     role: Option<NodeRole>,
+    /// Whether a new worker node has an administrator's rights. By default it is restricted.
+    #[serde(default)]
+    unrestricted: bool,
 }
 
 pub(crate) async fn members(input: &Input) -> ApiResult<Json<MemberDetails>> {
@@ -76,14 +80,36 @@ pub(crate) async fn add(input: &Input, member: MemberBody) -> ApiResult<NoConten
             "run `quorate node key FILE` on the new node to print its peer id",
         )
     })?;
-    let MemberBody { id, name, peer, address, role } = member;
+
+    let MemberBody { id, name, peer, address, role, unrestricted } = member;
     let joiner = Joiner { name, peer, address: address.to_string() };
-    let request = if role == Some(NodeRole::Worker) {
-        Request::Nodes(NodeRequest::Admit(id, joiner))
-    } else {
-        Request::AdmitMember(id, joiner)
+    let request = match role.unwrap_or_default() {
+        NodeRole::Server => Request::AdmitMember(id, joiner),
+        NodeRole::Worker if unrestricted => Request::Nodes(NodeRequest::Admit(id, joiner)),
+        NodeRole::Worker => Request::Nodes(default_admission(input, id, joiner).await?),
     };
     input.write(request, input.deadline_or(CHANGE_MS_DEFAULT)).await.map(|()| NoContent)
+}
+
+/// The request that admits a worker: with a restriction, if the cluster's feature level allows it.
+async fn default_admission(input: &Input, id: NodeId, joiner: Joiner) -> ApiResult<NodeRequest> {
+    let is_raised = || input.api.node.feature_level() >= FEATURE_LEVEL_SAFE_RUNS;
+    if !is_raised() {
+        // An outdated level must not make a worker trusted. The read waits for a new cluster's
+        // first raise, and the barrier for this node to catch up.
+        input.request(op::access(Consistency::Linearizable)).await?;
+        input.request(Request::ReadBarrier(vec![GroupId::SYSTEM])).await?;
+    }
+    if is_raised() {
+        return Ok(NodeRequest::AdmitRestricted(id, joiner));
+    }
+
+    input.warn(format!(
+        "below feature level {FEATURE_LEVEL_SAFE_RUNS}, a new worker is not restricted; run \
+         `quorate member restrict {}` before you start it",
+        id.0
+    ));
+    Ok(NodeRequest::Admit(id, joiner))
 }
 
 pub(crate) async fn drain(input: &Input, drained: bool) -> ApiResult<NoContent> {

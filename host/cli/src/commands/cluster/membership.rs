@@ -47,12 +47,20 @@ struct PeerIdReport {
 }
 
 impl Session<'_> {
-    async fn admit(&self, new: &NewMemberArgs, role: NodeRole) -> anyhow::Result<NodeId> {
+    async fn admit(
+        &self,
+        new: &NewMemberArgs,
+        role: NodeRole,
+        unrestricted: bool,
+    ) -> anyhow::Result<NodeId> {
         let id = new.endpoint.id;
         let name = new.name.as_ref().map_or_else(|| format!("node-{}", id.0), String::from);
         let (peer, address) = (&new.peer, &new.endpoint.address);
         match role {
             NodeRole::Server => self.client.add_member_at(id, &name, peer, address).await?,
+            NodeRole::Worker if unrestricted => {
+                self.client.add_unrestricted_worker(id, &name, peer, address).await?;
+            }
             NodeRole::Worker => self.client.add_worker(id, &name, peer, address).await?,
         }
         Ok(id)
@@ -62,8 +70,9 @@ impl Session<'_> {
         &self,
         new: &NewMemberArgs,
         role: NodeRole,
+        unrestricted: bool,
     ) -> anyhow::Result<()> {
-        let node = self.admit(new, role).await?;
+        let node = self.admit(new, role, unrestricted).await?;
         self.output.emit(&MemberChanged { node, member: true }, |_| match role {
             NodeRole::Server => {
                 format!(
@@ -153,7 +162,7 @@ impl Session<'_> {
             let next = format!("quorate cluster member remove {}", old.0);
             return Err(fatal(Exit::Conflict, message, next));
         }
-        let node = self.admit(new, NodeRole::Server).await?;
+        let node = self.admit(new, NodeRole::Server, false).await?;
         self.wait_for_blobs(async || self.client.hand_over(old, node).await).await?;
         let replaced = MemberChanged { node, member: true };
         self.output.emit(&replaced, |_| format!("{node} replaced {old}"))

@@ -59,7 +59,9 @@ impl Session<'_> {
     pub(super) async fn member(&self, cmd: &MemberCommand) -> anyhow::Result<()> {
         match cmd {
             MemberCommand::Ls => self.list_members().await,
-            MemberCommand::Add { new, role } => self.add_member(new, *role).await,
+            MemberCommand::Add { new, role, unrestricted } => {
+                self.add_member(new, *role, *unrestricted).await
+            }
             MemberCommand::Restrict { node, restriction } => {
                 self.restrict_member(*node, restriction.restriction()).await
             }

@@ -55,7 +55,8 @@ impl Client {
             .await
     }
 
-    /// Admits a worker node that has a hand-written config file, or updates its address.
+    /// Admits a worker node that has a hand-written config file, or updates its address. From
+    /// feature level 28, a new node is restricted. An existing member keeps its rights.
     pub async fn add_worker(
         &self,
         id: NodeId,
@@ -65,6 +66,25 @@ impl Client {
     ) -> Result<(), ClientError> {
         let body =
             json!({ "id": id, "name": name, "peer": peer, "address": address, "role": "worker" });
+        self.send_discarding(HttpRequest::post(&["v1", "cluster", "members"]).json(&body)?).await
+    }
+
+    /// Like [`Self::add_worker`], but a new node has an administrator's rights.
+    pub async fn add_unrestricted_worker(
+        &self,
+        id: NodeId,
+        name: &str,
+        peer: &str,
+        address: &Address,
+    ) -> Result<(), ClientError> {
+        let body = json!({
+            "id": id,
+            "name": name,
+            "peer": peer,
+            "address": address,
+            "role": "worker",
+            "unrestricted": true,
+        });
         self.send_discarding(HttpRequest::post(&["v1", "cluster", "members"]).json(&body)?).await
     }
 

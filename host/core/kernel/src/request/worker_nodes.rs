@@ -133,6 +133,9 @@ pub(super) fn plan(request: NodeRequest) -> Plan {
         NodeRequest::Admit(id, Joiner { name, peer, address }) => {
             ClusterCommand::AdmitWorker(ClusterMember { id, name, peer, address })
         }
+        NodeRequest::AdmitRestricted(id, Joiner { name, peer, address }) => {
+            ClusterCommand::AdmitRestricted(ClusterMember { id, name, peer, address })
+        }
         NodeRequest::Restrict(node, restriction) => ClusterCommand::Restrict(node, restriction),
         NodeRequest::SetLabels(node, labels) => ClusterCommand::SetLabels(node, labels),
     };

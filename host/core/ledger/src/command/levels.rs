@@ -43,6 +43,7 @@ pub(super) fn cluster_level(command: &ClusterCommand) -> u32 {
         ChangeAccess(CreateBackupToken(_)) | RecordBackup(_) => FEATURE_LEVEL_BACKUPS,
         ChangeAccess(CreateCallToken(..)) => FEATURE_LEVEL_CALL_TOKENS,
         Stopping(..) => FEATURE_LEVEL_DRAINS,
+        AdmitRestricted(_) => FEATURE_LEVEL_SAFE_RUNS,
     }
 }
 

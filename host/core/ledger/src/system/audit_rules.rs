@@ -143,6 +143,11 @@ fn describe_cluster(
         {
             ("admit member", format!("{id} ({name}) at {address}, as a worker"))
         }
+        ClusterCommand::AdmitRestricted(ClusterMember { id, name, peer, address })
+            if members.members().all(|member| member.peer != *peer) =>
+        {
+            ("admit member", format!("{id} ({name}) at {address}, as a restricted worker"))
+        }
         ClusterCommand::ChangeAccess(AccessChange::RevokeInvitation(id)) => {
             ("revoke invitation", id.clone())
         }
@@ -163,6 +168,7 @@ fn describe_cluster(
         ClusterCommand::Join(..)
         | ClusterCommand::JoinWorker(_)
         | ClusterCommand::AdmitWorker(_)
+        | ClusterCommand::AdmitRestricted(_)
         | ClusterCommand::SetLabels(..)
         | ClusterCommand::RecordBackup(_)
         | ClusterCommand::Drain(..)

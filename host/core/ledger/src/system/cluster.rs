@@ -84,6 +84,7 @@ impl System {
                 join.apply(member, membership, access)
             }
             ClusterCommand::AdmitWorker(member) => membership.admit_as(member, NodeRole::Worker),
+            ClusterCommand::AdmitRestricted(member) => membership.admit_restricted(member),
             ClusterCommand::SetLabels(node, labels) => membership.set_labels(node, labels),
             ClusterCommand::SetAddress(node, address) => membership.set_address(node, address),
             ClusterCommand::Restrict(node, restriction) => {

@@ -372,6 +372,19 @@ impl Membership {
         Ok(Outcome::Done)
     }
 
+    /// Adds a worker with the default restriction, or changes the name or address of a worker.
+    pub(super) fn admit_restricted(&mut self, member: ClusterMember) -> StepResult {
+        let id = member.id;
+        let is_new = self.list.get(id).is_none();
+
+        self.admit_as(member, NodeRole::Worker)?;
+        if is_new {
+            // This cannot fail: the member is a worker, and has no restriction yet.
+            self.restrict(id, Restriction::default())?;
+        }
+        Ok(Outcome::Done)
+    }
+
     pub(super) fn set_address(&mut self, id: NodeId, address: String) -> StepResult {
         self.store(self.list.with_address(id, address)?);
         Ok(Outcome::Done)

@@ -140,6 +140,7 @@ fn system_commands() -> Samples<SystemCommand> {
         "stopping" => Stopping(NODE, INCARNATION),
         "join-worker" => JoinWorker(member()),
         "admit-worker" => AdmitWorker(member()),
+        "admit-restricted" => AdmitRestricted(member()),
         "set-labels" => SetLabels(NODE, [("zone".into(), "a".into())].into()),
         "restrict" => Restrict(NODE, restriction()),
         "reserve-chosen" => ReserveChosen(Reservation { group: GROUP, voters: [NODE].into() }),

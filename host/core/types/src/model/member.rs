@@ -138,6 +138,8 @@ pub enum NodeRequest {
     Sync,
     /// Restricts a worker, or replaces its restriction by one with no further namespace.
     Restrict(NodeId, Restriction),
+    /// Like `Admit`, and gives a new member the default restriction. Needs feature level 28.
+    AdmitRestricted(NodeId, Joiner),
 }
 
 /// A node to add to the cluster, or a member's new address.

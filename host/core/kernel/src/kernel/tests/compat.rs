@@ -523,6 +523,7 @@ fn requests() -> Samples<Request> {
         "list-nodes" => Nodes(quorate_types::member::NodeRequest::List),
         "join-worker" => Nodes(quorate_types::member::NodeRequest::Join(Some(DIGEST), joiner())),
         "admit-worker" => Nodes(quorate_types::member::NodeRequest::Admit(NODE, joiner())),
+        "admit-restricted" => Nodes(quorate_types::member::NodeRequest::AdmitRestricted(NODE, joiner())),
         "restrict" => Nodes(quorate_types::member::NodeRequest::Restrict(NODE, restriction())),
         "set-labels" => Nodes(quorate_types::member::NodeRequest::SetLabels(NODE, [("zone".into(), "a".into())].into())),
         "deploy" => Deployment(DeploymentRequest::Deploy(deployment_name(), DIGEST, Box::new(deployment_spec()))),

@@ -76,6 +76,11 @@ fn call_tokens_and_policy_rules_need_level_27() {
 }
 
 #[test]
+fn admitting_a_restricted_worker_needs_level_28() {
+    assert_needs_level(28, SystemCommand::Cluster(ClusterCommand::AdmitRestricted(member(2))));
+}
+
+#[test]
 fn shard_command_stops_a_binary_that_lacks_its_level() {
     let batch = Command::Batch(vec![ShardCommand::SweepV1.into()]);
     let templates = Command::from(ShardCommand::SubmitTasksV2(Vec::new()));

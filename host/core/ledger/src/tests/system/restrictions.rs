@@ -6,7 +6,9 @@ use quorate_types::restriction::Restriction;
 use quorate_types::{AgentSpec, Digest, Faults, NodeId, RequestError};
 
 use crate::tests::fixture::{N1, World, joiner, member, registration, worker};
-use crate::{ClusterCommand, DeploymentCommand, Ledger, NewDeployment, Outcome, SystemCommand};
+use crate::{
+    ClusterCommand, ClusterMember, DeploymentCommand, Ledger, NewDeployment, Outcome, SystemCommand,
+};
 
 const N2: NodeId = NodeId(2);
 
@@ -68,6 +70,36 @@ fn invitation_fixes_the_restriction_and_the_labels_of_a_new_member() {
     assert!(matches!(world.refusal(relabel), RequestError::Conflict(_)));
     world.apply(SystemCommand::RemoveMember(NodeId(3)));
     assert!(world.ledger.member_list().restrictions().is_empty());
+}
+
+#[test]
+fn admission_restricts_a_new_worker_and_keeps_the_rights_of_a_member() {
+    let admit = |member| SystemCommand::Cluster(ClusterCommand::AdmitRestricted(member));
+    let mut world = with_worker();
+
+    for id in [3, 4] {
+        assert_eq!(world.outcome(admit(member(id))), Outcome::Done);
+    }
+    assert_eq!(world.outcome(restrict(NodeId(4), &["team"])), Outcome::Done);
+
+    for id in [2, 3, 4] {
+        let moved = ClusterMember { address: format!("moved-{id}:7401"), ..member(id) };
+        assert_eq!(world.outcome(admit(moved.clone())), Outcome::Done);
+        assert_eq!(world.ledger.member_list().get(NodeId(id)), Some(&moved));
+    }
+    world.apply(SystemCommand::Cluster(ClusterCommand::AdmitWorker(member(3))));
+
+    let audit = world.ledger.audit(20);
+    let admissions = audit.iter().filter(|it| it.subject.ends_with("as a restricted worker"));
+    assert_eq!(admissions.count(), 2, "{audit:?}");
+
+    assert!(matches!(world.refusal(admit(member(1))), RequestError::Conflict(_)));
+    world.restart();
+    let expected = [
+        (NodeId(3), Restriction::default().into()),
+        (NodeId(4), Restriction::new(["team"]).into()),
+    ];
+    assert_eq!(world.ledger.member_list().restrictions(), &expected.into());
 }
 
 #[test]

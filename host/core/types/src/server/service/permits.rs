@@ -275,7 +275,7 @@ impl Check<'_> {
             | Request::AdmitMember(..) | Request::Drain(..) | Request::GrowVoters(_) | Request::ReserveChosen(_)
             | Request::Nodes(
                 NodeRequest::Join(..) | NodeRequest::Admit(..) | NodeRequest::SetLabels(..) | NodeRequest::Sync
-                | NodeRequest::Restrict(..),
+                | NodeRequest::Restrict(..) | NodeRequest::AdmitRestricted(..),
             ) => Err(format!("{} is not among its duties", spec.name)),
         }
     }

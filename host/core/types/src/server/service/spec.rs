@@ -351,7 +351,7 @@ impl Request {
             Self::Drain(..) => op("draining a node", OPERATOR, AUDITED, Other),
             Self::Join(..) => op("joining", NODE, UNAUDITED, Other),
             Self::Nodes(NodeRequest::Join(..)) => op("joining", NODE, UNAUDITED, Other),
-            Self::Nodes(NodeRequest::Admit(..)) =>
+            Self::Nodes(NodeRequest::Admit(..) | NodeRequest::AdmitRestricted(..)) =>
                 op("a worker node or a label", ADMIN, AUDITED, Other),
             Self::Nodes(NodeRequest::SetLabels(..)) =>
                 op("a worker node or a label", NODE, UNAUDITED, Other),
