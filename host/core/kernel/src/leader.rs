@@ -80,6 +80,8 @@ struct LedGroup {
     /// Whether the system group may have decided something that this shard has not adopted.
     adoption_stale: bool,
     sweeping: bool,
+    /// The time at which the next timer of a workflow is due.
+    sweep_at: Option<Time>,
     setting_limits: bool,
     /// The commands in the log that tell the shard of the raise.
     announcing: usize,
@@ -103,6 +105,7 @@ impl LedGroup {
             [&self.lease_timers, &self.start_timers, &self.run_timers].map(Deadlines::earliest);
         let others = [
             self.declaring_down.values().min().copied(),
+            self.sweep_at,
             self.kv_leases.poll_timeout(),
             self.scheduler.poll_timeout(),
             self.courier.poll_timeout(),

@@ -48,6 +48,7 @@ mod subscriptions;
 mod swarms;
 mod task_keys;
 mod task_limits;
+mod timers;
 mod weights;
 mod worker_calls;
 mod worker_moves;

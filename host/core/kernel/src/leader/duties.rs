@@ -327,8 +327,13 @@ impl LedGroup {
     /// Proposes an entry that only advances ledger time, when a ledger deadline has passed.
     fn sweep(&mut self, cx: &mut Ctx<'_>, group: GroupId) {
         let Some(ledger) = cx.view.group(group) else { return };
-        let due = ledger.next_due();
-        if !self.sweeping && due.is_some_and(|time| time <= cx.ledger_time(group)) {
+        let now = cx.ledger_time(group);
+
+        // A run waits for its timer. Other deadlines can wait for the next tick, and so share an entry.
+        let timer = ledger.next_timer().filter(|due| *due > now);
+        self.sweep_at = timer.map(|due| cx.now.mono + due.since(now));
+
+        if !self.sweeping && ledger.next_due().is_some_and(|due| due <= now) {
             self.sweeping = true;
             self.propose(cx, group, ShardCommand::Sweep, Proposal::Sweep);
         }

@@ -323,4 +323,9 @@ impl Ledger {
     pub fn next_due(&self) -> Option<Time> {
         self.shard.next_due(self.time)
     }
+
+    /// The earliest time at which a workflow's sleep or timeout is due.
+    pub fn next_timer(&self) -> Option<Time> {
+        self.shard.journals().next_timer()
+    }
 }

@@ -155,9 +155,13 @@ impl Journals {
         self.cascades.get_min().copied()
     }
 
+    pub(crate) fn next_timer(&self) -> Option<Time> {
+        self.timers.get_min().map(|(due, _key)| *due)
+    }
+
     /// The earliest time at which a sweep has work to do.
     pub(crate) fn next_due(&self, now: Time) -> Option<Time> {
-        let timer = self.timers.get_min().map(|(due, _key)| *due);
+        let timer = self.next_timer();
         let grace = self.graces.get_min().map(|(end, _task)| *end);
         [timer, grace, self.next_cascade().map(|_task| now)].into_iter().flatten().min()
     }
