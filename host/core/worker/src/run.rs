@@ -20,6 +20,7 @@ mod saved;
 mod saves;
 mod scheduler;
 mod sequential;
+mod stay;
 mod step_options;
 mod suspension;
 mod timers;
@@ -115,7 +116,7 @@ impl Run {
             scheduler: Scheduler::new(now, attempt),
             turn,
             code: CodeSteps::new(spec),
-            writer: Writer::new(now, journal, suspension::stay_deadline(now, run_timeout)),
+            writer: Writer::new(now, journal, run_timeout),
             publisher: token.map(|token| Publisher::new(lease.task, token)),
             returning: None,
             is_quiet: false,

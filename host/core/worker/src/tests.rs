@@ -2,6 +2,7 @@
 
 mod cluster;
 mod handlers;
+mod loops;
 mod once;
 mod world;
 

@@ -1,4 +1,4 @@
-//! Decides whether a blocked function stays in its slot, and on which wait its task suspends.
+//! The entries that a blocked function waits for, and the wait on which its task suspends.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,23 +13,8 @@ use super::waits::{Need, Wait, Waits};
 /// The encoded names of a suspension, bytes. With a small write, a request stays below 1 MiB.
 const NAMES_BYTES_MAX: usize = 768 << 10;
 
-/// From this many entries, a function stays alive for a short timer, since a replay would cost more.
-const STAY_ENTRIES_MIN: usize = 16;
-const SHORT_TIMER: Duration = Duration::from_secs(1);
 /// The time by which the cluster may fire a timer late.
 const TIMER_DELAY: Duration = Duration::from_millis(250);
-/// For any other wait, it stays for as long as a replay would take, unless that is negligible.
-const REPLAY_PER_ENTRY: Duration = Duration::from_micros(50);
-const REPLAY_MIN: Duration = Duration::from_millis(10);
-/// An attempt stays only until it is this old, so that other tasks get the slot in turn.
-const STAY_AGE_MAX: Duration = Duration::from_secs(10);
-const READ_PAUSE_MIN: Duration = Duration::from_millis(1);
-const READ_PAUSE_MAX: Duration = Duration::from_millis(100);
-
-/// The time from which an attempt that begins now suspends at every wait.
-pub(super) fn stay_deadline(now: Time, run_timeout: Option<Duration>) -> Time {
-    now + run_timeout.map_or(STAY_AGE_MAX, |timeout| STAY_AGE_MAX.min(timeout / 2))
-}
 
 /// A function whose branches all wait for the journal to change.
 pub(super) struct Blocked<'a> {
@@ -40,32 +25,6 @@ pub(super) struct Blocked<'a> {
 }
 
 impl Blocked<'_> {
-    /// The pause before the next read, if the wait is likely to end before a replay would.
-    pub(super) fn stay(
-        &self,
-        now: Time,
-        entries: usize,
-        since: Time,
-        deadline: Time,
-    ) -> Option<Duration> {
-        if entries < STAY_ENTRIES_MIN || now >= deadline {
-            return None;
-        }
-
-        let soonest = self.next_due(now).filter(|due| *due <= now + SHORT_TIMER);
-        let replay = REPLAY_PER_ENTRY.saturating_mul(u32::try_from(entries).unwrap_or(u32::MAX));
-        let waited = now.since(since);
-
-        let pause = if let Some(due) = soonest.filter(|due| *due < deadline) {
-            due.since(now).max(now.since(due) / 2)
-        } else if replay >= REPLAY_MIN && waited < replay.min(SHORT_TIMER) {
-            waited / 2
-        } else {
-            return None;
-        };
-        Some(pause.clamp(READ_PAUSE_MIN, READ_PAUSE_MAX))
-    }
-
     /// One wait that is met no later than any of the branches' own, as far as the limits allow.
     pub(super) fn union(&self) -> Option<workflow::Wait> {
         let mut parts: Vec<(Need, Vec<&str>)> = Vec::new();
@@ -193,21 +152,5 @@ mod tests {
             let workflow::Wait { on, need } = function.blocked().union().expect("a wait");
             assert_eq!((on.len(), need), (count, u32::try_from(count).ok()));
         }
-    }
-
-    #[test]
-    fn only_a_young_attempt_with_a_long_journal_stays_for_a_short_timer() {
-        let mut function = Function::default();
-        function.park(["nap"], Need::All);
-        let now = Time::from_millis(1000);
-        let mut stay = |timer_ms, entries, deadline| {
-            function.operations[0].start_timer(now, Some(Duration::from_millis(timer_ms)));
-            function.blocked().stay(now, entries, now, deadline)
-        };
-
-        assert_eq!(stay(30, 16, stay_deadline(now, None)), Some(Duration::from_millis(30)));
-        assert_eq!(stay(30, 15, stay_deadline(now, None)), None);
-        assert_eq!(stay(2000, 16, stay_deadline(now, None)), None);
-        assert_eq!(stay(30, 16, stay_deadline(now, Some(Duration::from_millis(40)))), None);
     }
 }

@@ -13,6 +13,7 @@ use self::draft::Draft;
 use self::sending::Sending;
 use super::reader::{Changes, Load};
 use super::results::Fetch;
+use super::stay::{Stay, Waiting};
 use super::suspension::Blocked;
 use super::{End, Run, WaitId};
 use crate::context::Cx;
@@ -41,8 +42,7 @@ pub(super) struct Writer {
     pub(super) needs_committed: usize,
     /// Whether the journal is known to have a cancel that the attempt has yet to read.
     pub(super) needs_read: bool,
-    /// The time from which the task suspends at every wait.
-    stay_deadline: Time,
+    stay: Stay,
     answered_at: Time,
     /// The time at which the function last went on, or was probed.
     busy_since: Time,
@@ -71,15 +71,15 @@ enum Next {
 /// Whether a function that is blocked gives up its slot.
 enum Leave {
     Now,
-    /// The journal is read again after this pause.
-    NotYet(Duration),
+    /// The journal is read again at this time.
+    NotYet(Time),
 }
 
 impl Writer {
-    pub(super) const fn new(
+    pub(super) fn new(
         now: Time,
         leased: Option<Vec<JournalEntry>>,
-        stay_deadline: Time,
+        run_timeout: Option<Duration>,
     ) -> Self {
         Self {
             request: None,
@@ -87,7 +87,7 @@ impl Writer {
             reread: Vec::new(),
             needs_committed: 0,
             needs_read: false,
-            stay_deadline,
+            stay: Stay::new(now, run_timeout),
             answered_at: now,
             busy_since: now,
             look_at: now,
@@ -122,6 +122,9 @@ impl Run {
     }
 
     fn begin_request(&mut self, cx: &mut Cx<'_>) -> Poll<Option<End>> {
+        let has_free_slot = !cx.shared.task_slots.is_full();
+        self.writer.stay.can_spare_slot = has_free_slot && !cx.shared.drain.has_begun();
+
         let seq = self.scheduler.journal.seq();
         let changes_after = |run: &Self, seq| Changes::new(run.task, run.token, seq);
 
@@ -181,6 +184,7 @@ impl Run {
                     return Poll::Ready(Ok(Some(End::Suspended)));
                 }
 
+                self.writer.stay.on_written(cx.now, sending.try_at());
                 self.scheduler.events.on_written();
                 self.turn.iter_mut().for_each(|turn| turn.saved.on_committed());
                 let committed = Some(sending.taken());
@@ -208,6 +212,7 @@ impl Run {
 
     /// Applies the node's answer. After a write, the first `committed` additions are committed.
     fn merge(&mut self, changed: Vec<JournalEntry>, committed: Option<usize>) {
+        self.writer.stay.on_entries(&changed);
         self.scheduler.merge(changed);
         self.scheduler.is_suspending = false;
         if let Some(count) = committed {
@@ -272,12 +277,12 @@ impl Run {
             self.writer.look_at = cx.now + POLL_INTERVAL_MIN + LOOK_PAUSE_PER_WAIT * waits;
         }
 
-        let read_pause = match self.leave(has_work) {
+        let read_at = match self.leave(has_work) {
             Some(Leave::Now) => return Next::Write,
-            Some(Leave::NotYet(pause)) => Some(pause),
-            None => poll_pause(&self.scheduler.blocked(), self.writer.answered_at),
+            Some(Leave::NotYet(at)) => Some(at),
+            None => next_poll(&self.scheduler.blocked(), self.writer.answered_at),
         };
-        if read_pause.is_some_and(|pause| cx.is_due(self.writer.answered_at + pause)) {
+        if read_at.is_some_and(|at| cx.is_due(at)) {
             return Next::Read;
         }
 
@@ -307,10 +312,14 @@ impl Run {
             return None;
         }
 
-        let entries = scheduler.journal.entries().len();
-        let pause =
-            blocked.stay(scheduler.now, entries, scheduler.active_at, self.writer.stay_deadline);
-        Some(pause.map_or(Leave::Now, Leave::NotYet))
+        let waiting = Waiting {
+            now: scheduler.now,
+            since: scheduler.active_at,
+            answered_at: self.writer.answered_at,
+            due: blocked.next_due(scheduler.now),
+            entries: scheduler.journal.entries().len(),
+        };
+        Some(self.writer.stay.next_read(&waiting).map_or(Leave::Now, Leave::NotYet))
     }
 
     fn probe(&mut self, cx: &mut Cx<'_>) {
@@ -325,9 +334,9 @@ impl Run {
     }
 }
 
-/// The time from the last answer to the next read, for a task that cannot suspend.
-fn poll_pause(branches: &Blocked<'_>, answered: Time) -> Option<Duration> {
+/// The time of the next read, for a task that cannot suspend.
+fn next_poll(branches: &Blocked<'_>, answered: Time) -> Option<Time> {
     let pause = || branches.next_due(answered).map_or(POLL_INTERVAL, |due| due.since(answered));
     let is_waiting = branches.awaits_entries() || branches.retry_timers().next().is_some();
-    is_waiting.then(|| pause().clamp(POLL_INTERVAL_MIN, POLL_INTERVAL))
+    is_waiting.then(|| answered + pause().clamp(POLL_INTERVAL_MIN, POLL_INTERVAL))
 }

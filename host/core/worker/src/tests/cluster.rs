@@ -1,5 +1,6 @@
 //! A model of the cluster's side of a worker's stream, with one state behind all nodes.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_types::http::Registered;
@@ -12,6 +13,8 @@ use quorate_types::workflow::{EntryKind, JournalEntry, JournalPage, JournalWritt
 use quorate_types::{
     AgentId, Incarnation, PolicyEpoch, RequestError, TaskId, TaskSpec, Time, Token,
 };
+
+use super::handlers::{Action, Program};
 
 const AGENT: Registered = Registered { id: AgentId(1), incarnation: Incarnation(1) };
 const TERM: Duration = Duration::from_secs(10);
@@ -38,9 +41,31 @@ pub(super) struct Task {
     lease: Option<(Token, Time, Time)>,
     waiting: Option<Wait>,
     seq: u64,
+    /// The time from each wait for a signal to the signal.
+    signals: BTreeMap<String, Duration>,
 }
 
 impl Task {
+    pub(super) fn of(program: &Program) -> Self {
+        let mut signals = BTreeMap::new();
+        for (branch, actions) in program.iter().enumerate() {
+            for (nth, action) in actions.iter().enumerate() {
+                if let Action::Signal { ms } = action {
+                    signals.insert(format!("{branch}/{nth}"), Duration::from_millis(*ms));
+                }
+            }
+        }
+        Self { signals, ..Self::default() }
+    }
+
+    /// The time at which a pending entry settles.
+    fn end_of(&self, entry: &JournalEntry) -> Option<Time> {
+        if entry.settled.is_some() {
+            return None;
+        }
+        entry.due.or_else(|| Some(entry.created + *self.signals.get(&entry.name)?))
+    }
+
     pub(super) fn steps(&self) -> usize {
         self.journal.iter().filter(|entry| !entry.name.starts_with('$')).count()
     }
@@ -110,19 +135,18 @@ impl Cluster {
 
     /// The next time at which the cluster acts by itself.
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        let timers =
-            self.tasks.iter().flat_map(|task| &task.journal).filter(|it| it.settled.is_none());
+        let ends =
+            self.tasks.iter().flat_map(|task| task.journal.iter().filter_map(|it| task.end_of(it)));
         let terms =
             self.tasks.iter().filter_map(|task| task.lease).map(|(_token, until, _sent)| until);
-        timers.filter_map(|entry| entry.due).chain(terms).min()
+        ends.chain(terms).min()
     }
 
     pub(super) fn on_timeout(&mut self, now: Time) {
         for task in &mut self.tasks {
-            let is_due = |entry: &JournalEntry| {
-                entry.settled.is_none() && entry.due.is_some_and(|due| due <= now)
-            };
-            while let Some(at) = task.journal.iter().position(is_due) {
+            while let Some(at) =
+                task.journal.iter().position(|it| task.end_of(it).is_some_and(|end| end <= now))
+            {
                 task.seq += 1;
                 let entry = task.journal.remove(at);
                 task.journal.push(JournalEntry { seq: task.seq, settled: Some(now), ..entry });
@@ -272,6 +296,9 @@ impl Cluster {
                 entry.kind = EntryKind::Sleep;
                 entry.settled = None;
                 entry.due = Some(now + Duration::from_millis(ms));
+            } else if let EntryBody::Signal(_timeout) = new.body {
+                entry.kind = EntryKind::Signal;
+                entry.settled = None;
             }
         }
 

@@ -26,6 +26,10 @@ pub(super) enum Action {
     Sleep {
         ms: u64,
     },
+    /// A signal, which the model sends this long after the wait for it has begun.
+    Signal {
+        ms: u64,
+    },
     /// A function that fails with a cause, and whose failure the branch catches.
     Catch,
     /// A function that takes this long, and may run only once.
@@ -268,6 +272,7 @@ fn ask_of(action: Action) -> Ask {
         }),
         Action::Catch => Ask::Step(StepOptions { retries: 0, ..StepOptions::default() }),
         Action::Once { .. } => Ask::Step(StepOptions { is_once: true, ..StepOptions::default() }),
+        Action::Signal { .. } => Ask::Signal(None),
         Action::Dependency => Ask::Dependency,
         Action::Sleep { ms } => Ask::Sleep(Duration::from_millis(ms)),
     }

@@ -15,7 +15,7 @@ use quorate_types::worker::Work;
 use quorate_types::worker_stream::{Credits, NodeFrame, WorkAnswer, WorkRequest, WorkerFrame};
 use quorate_types::{Digest, Time};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Task};
 use super::handlers::{Handlers, Program};
 use crate::{
     ChannelId, Config, Event, Fault, Function, Functions, Log, Service, Source, Ticket, Transmit,
@@ -140,8 +140,8 @@ impl World {
     }
 
     pub(super) fn submit(&mut self, program: Program) {
+        self.cluster.tasks.push(Task::of(&program));
         self.handlers.programs.push(program);
-        self.cluster.tasks.push(Default::default());
     }
 
     pub(super) fn run_for(&mut self, duration: Duration) {

@@ -50,6 +50,10 @@ impl Sending {
         self.draft.taken
     }
 
+    pub(super) const fn try_at(&self) -> Time {
+        self.try_at
+    }
+
     pub(super) fn poll(
         &mut self,
         cx: &mut Cx<'_>,
