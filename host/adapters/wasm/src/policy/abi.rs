@@ -50,6 +50,15 @@ pub(crate) trait Lifecycle: Send {
         prior: Option<&Snapshot>,
     ) -> GuestResult<ResourceAny>;
     fn save(&mut self, store: &mut GuestStore, resource: ResourceAny) -> GuestResult<Snapshot>;
+
+    /// The last step of `open`, for a world that has more to ask a new resource.
+    fn on_opened(
+        &mut self,
+        _store: &mut GuestStore,
+        resource: ResourceAny,
+    ) -> GuestResult<ResourceAny> {
+        Ok(Ok(resource))
+    }
 }
 
 pub(crate) trait BalancerAbi: Lifecycle {
@@ -195,6 +204,42 @@ macro_rules! fault {
 }
 use fault;
 
+/// Implements `open` and `save` of [`Lifecycle`] on the types of a bindings module. The adapter's
+/// method `$resource` returns the functions of the guest's resource.
+macro_rules! open_and_save {
+    ($bindings:ident, $resource:ident) => {
+        fn open(
+            &mut self,
+            store: &mut GuestStore,
+            config: &[u8],
+            seed: u64,
+            prior: Option<&Snapshot>,
+        ) -> GuestResult<ResourceAny> {
+            let opened = match prior.cloned() {
+                None => self.$resource().call_open(&mut *store, config, seed),
+                Some(Snapshot { schema, applied, body }) => {
+                    let prior = $bindings::Snapshot { schema, applied, body };
+                    self.$resource().call_restore(&mut *store, config, seed, &prior)
+                }
+            };
+
+            match opened?.map_err(super::fault!($bindings)) {
+                Ok(resource) => self.on_opened(store, resource),
+                Err(fault) => Ok(Err(fault)),
+            }
+        }
+
+        fn save(&mut self, store: &mut GuestStore, resource: ResourceAny) -> GuestResult<Snapshot> {
+            let saved = self.$resource().call_save(store, resource)?;
+            Ok(saved.map_err(super::fault!($bindings)).map(|saved| {
+                let $bindings::Snapshot { schema, applied, body } = saved;
+                Snapshot { schema, applied, body }
+            }))
+        }
+    };
+}
+use open_and_save;
+
 /// Implements [`Lifecycle`] and [`PolicyFactory`] for a version of the failure world. The adapter
 /// wraps the generated `FailurePolicy`, and has a method `resource` for the guest's resource.
 macro_rules! failure_lifecycle {
@@ -221,30 +266,7 @@ macro_rules! failure_lifecycle {
                 Ok(RawDescriptor { name, state_schema, reads_schemas, features, max_batch })
             }
 
-            fn open(
-                &mut self,
-                store: &mut GuestStore,
-                config: &[u8],
-                seed: u64,
-                prior: Option<&Snapshot>,
-            ) -> GuestResult<ResourceAny> {
-                let opened = match prior.cloned() {
-                    None => self.resource().call_open(store, config, seed),
-                    Some(Snapshot { schema, applied, body }) => {
-                        let prior = $bindings::Snapshot { schema, applied, body };
-                        self.resource().call_restore(store, config, seed, &prior)
-                    }
-                };
-                Ok(opened?.map_err(super::fault!($bindings)))
-            }
-
-            fn save(&mut self, store: &mut GuestStore, this: ResourceAny) -> GuestResult<Snapshot> {
-                let saved = self.resource().call_save(store, this)?;
-                Ok(saved.map_err(super::fault!($bindings)).map(|saved| {
-                    let $bindings::Snapshot { schema, applied, body } = saved;
-                    Snapshot { schema, applied, body }
-                }))
-            }
+            super::open_and_save!($bindings, resource);
         }
     };
 }

@@ -119,7 +119,6 @@ pub(crate) struct PolicyGuest {
     max_batch: u32,
     extra: String,
     bodies: BTreeMap<&'static str, String>,
-    version: &'static str,
 }
 
 impl PolicyGuest {
@@ -131,14 +130,7 @@ impl PolicyGuest {
             max_batch: 64,
             extra: String::new(),
             bodies: BTreeMap::new(),
-            version: "0.1.0",
         }
-    }
-
-    /// Declares this version while keeping the current function signatures.
-    pub(crate) fn of_version(mut self, version: &'static str) -> Self {
-        self.version = version;
-        self
     }
 
     /// Replaces the body of `describe`, `open`, `replace`, `pick`, `pick-batch`, `observe` or `save`.
@@ -205,7 +197,7 @@ impl PolicyGuest {
         let describe = self.describe();
         let mut rest = self.extra.clone();
         rest += "(global $count (mut i32) (i32.const 0)) (global $lowest (mut i32) (i32.const 0))";
-        let balancing = format!("quorate:balancer/balancing@{}", self.version);
+        let balancing = "quorate:balancer/balancing@0.1.0";
         for (name, export, signature, default) in FUNCTIONS {
             let default = if name == "describe" { &describe } else { default };
             let body = self.bodies.get(name).map_or(default, String::as_str);
@@ -218,8 +210,7 @@ impl PolicyGuest {
                 (func $new (param i32) (result i32)))"#
         );
         let core = core(self.name, &imports, self.memory_pages, &rest);
-        let balancer = include_str!("../../src/policy/abi/v0_1.wit")
-            .replace("quorate:balancer@0.1.0", &format!("quorate:balancer@{}", self.version));
+        let balancer = include_str!("../../src/policy/abi/v0_1.wit").to_owned();
         wrap(&core, &[package(&wit().join("common")), balancer], "quorate:balancer/policy")
     }
 }

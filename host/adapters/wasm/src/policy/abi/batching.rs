@@ -53,29 +53,7 @@ impl Lifecycle for Adapter {
         Ok(RawDescriptor { name, state_schema, reads_schemas, features, max_batch })
     }
 
-    fn open(
-        &mut self,
-        store: &mut GuestStore,
-        config: &[u8],
-        seed: u64,
-        prior: Option<&Snapshot>,
-    ) -> GuestResult<ResourceAny> {
-        let opened = match prior {
-            None => self.pool().call_open(store, config, seed),
-            Some(&Snapshot { schema, applied, ref body }) => {
-                let prior = balancing::Snapshot { schema, applied, body: body.clone() };
-                self.pool().call_restore(store, config, seed, &prior)
-            }
-        };
-        Ok(opened?.map_err(fault!(balancing)))
-    }
-
-    fn save(&mut self, store: &mut GuestStore, pool: ResourceAny) -> GuestResult<Snapshot> {
-        let saved = self.pool().call_save(store, pool)?;
-        let snapshot =
-            |balancing::Snapshot { schema, applied, body }| Snapshot { schema, applied, body };
-        Ok(saved.map(snapshot).map_err(fault!(balancing)))
-    }
+    super::open_and_save!(balancing, pool);
 }
 
 impl BalancerAbi for Adapter {

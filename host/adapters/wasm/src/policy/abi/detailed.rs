@@ -47,7 +47,7 @@ macro_rules! adapter {
         use super::detailed::{FEATURES, metric_values, narrow};
         use super::{
             BalancerAbi, DetailedAbi, Fitted, GuestResult, GuestStore, Lifecycle, Patch,
-            PolicyFactory, RawDescriptor, fault,
+            PolicyFactory, RawDescriptor,
         };
         use crate::policy::state::PolicyState;
 
@@ -94,38 +94,16 @@ macro_rules! adapter {
                 Ok(RawDescriptor { name, state_schema, reads_schemas, features, max_batch: 1 })
             }
 
-            fn open(
+            super::open_and_save!(balancing, pool);
+
+            fn on_opened(
                 &mut self,
                 store: &mut GuestStore,
-                config: &[u8],
-                seed: u64,
-                prior: Option<&Snapshot>,
+                pool: ResourceAny,
             ) -> GuestResult<ResourceAny> {
-                let opened = match prior.cloned() {
-                    None => self.pool().call_open(&mut *store, config, seed),
-                    Some(Snapshot { schema, applied, body }) => {
-                        let prior = balancing::Snapshot { schema, applied, body };
-                        self.pool().call_restore(&mut *store, config, seed, &prior)
-                    }
-                };
-                let pool = match opened?.map_err(fault!(balancing)) {
-                    Ok(pool) => pool,
-                    Err(fault) => return Ok(Err(fault)),
-                };
-
                 self.inputs = inputs(self.pool().call_wanted_inputs(store, pool)?);
                 self.inputs.headers.iter_mut().for_each(|name| name.make_ascii_lowercase());
                 Ok(self.inputs.check().map(|()| pool))
-            }
-
-            fn save(&mut self, store: &mut GuestStore, pool: ResourceAny) -> GuestResult<Snapshot> {
-                let saved = self.pool().call_save(store, pool)?;
-                let snapshot = |balancing::Snapshot { schema, applied, body }| Snapshot {
-                    schema,
-                    applied,
-                    body,
-                };
-                Ok(saved.map(snapshot).map_err(fault!(balancing)))
             }
         }
 
