@@ -15,7 +15,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use crate::error::ClientError;
-use crate::http::retry::may_have_applied;
+use crate::http::retry::{Effect, may_have_applied};
 
 /// A queued write waits no longer than this for a request that may be stuck.
 const WAIT_MAX: Duration = Duration::from_millis(50);
@@ -33,22 +33,10 @@ pub(crate) enum Merged<R> {
 
 impl<R> Merged<R> {
     pub(crate) fn of_problem(problem: Problem) -> Self {
-        match problem.kind {
-            ProblemKind::Busy => Self::Refused,
-            ProblemKind::Unavailable | ProblemKind::Timeout => Self::Unknown,
-            ProblemKind::Invalid
-            | ProblemKind::Unauthorized
-            | ProblemKind::Forbidden
-            | ProblemKind::Denied
-            | ProblemKind::NotFound
-            | ProblemKind::MethodNotAllowed
-            | ProblemKind::Conflict
-            | ProblemKind::Across
-            | ProblemKind::Compacted
-            | ProblemKind::TooLarge
-            | ProblemKind::Full
-            | ProblemKind::Internal
-            | ProblemKind::Agent => Self::Done(Err(problem.into())),
+        match Effect::of(problem.kind) {
+            Effect::Refused => Self::Refused,
+            Effect::Unknown => Self::Unknown,
+            Effect::Failed => Self::Done(Err(problem.into())),
         }
     }
 

@@ -334,6 +334,39 @@ pub(crate) fn is_outage(error: &ClientError) -> bool {
     matches!(error.kind(), Some(ProblemKind::Unavailable | ProblemKind::Timeout))
 }
 
+/// The effect of a request that a node has answered with a problem.
+#[derive(Clone, Copy)]
+pub(crate) enum Effect {
+    /// The request was not accepted.
+    Refused,
+    /// The request may still have taken effect.
+    Unknown,
+    /// The request has failed, and would fail again.
+    Failed,
+}
+
+impl Effect {
+    pub(crate) const fn of(kind: ProblemKind) -> Self {
+        match kind {
+            ProblemKind::Busy => Self::Refused,
+            ProblemKind::Unavailable | ProblemKind::Timeout => Self::Unknown,
+            ProblemKind::Invalid
+            | ProblemKind::Unauthorized
+            | ProblemKind::Forbidden
+            | ProblemKind::Denied
+            | ProblemKind::NotFound
+            | ProblemKind::MethodNotAllowed
+            | ProblemKind::Conflict
+            | ProblemKind::Across
+            | ProblemKind::Compacted
+            | ProblemKind::TooLarge
+            | ProblemKind::Full
+            | ProblemKind::Internal
+            | ProblemKind::Agent => Self::Failed,
+        }
+    }
+}
+
 fn retry_if(retryable: bool, error: ClientError, after: Option<Duration>) -> Attempt {
     if retryable { Attempt::Retryable { error, after } } else { Attempt::Fatal(error) }
 }
@@ -348,24 +381,10 @@ async fn classify_error(request: &HttpRequest, url: &Url, response: Response) ->
         let after = if is_too_large { Duration::MAX } else { FOREIGN_PAUSE };
         return retry_if(retryable, answer.garbled("without a problem body"), Some(after));
     };
-    let retryable = match problem.kind {
-        // The request was not accepted.
-        ProblemKind::Busy => true,
-        // The request may still have taken effect.
-        ProblemKind::Unavailable | ProblemKind::Timeout => request.retry == RetryMode::Always,
-        ProblemKind::Invalid
-        | ProblemKind::Unauthorized
-        | ProblemKind::Forbidden
-        | ProblemKind::Denied
-        | ProblemKind::NotFound
-        | ProblemKind::MethodNotAllowed
-        | ProblemKind::Conflict
-        | ProblemKind::Across
-        | ProblemKind::Compacted
-        | ProblemKind::TooLarge
-        | ProblemKind::Full
-        | ProblemKind::Internal
-        | ProblemKind::Agent => false,
+    let retryable = match Effect::of(problem.kind) {
+        Effect::Refused => true,
+        Effect::Unknown => request.retry == RetryMode::Always,
+        Effect::Failed => false,
     };
     let after = problem.retry_after_ms.map(Duration::from_millis);
     retry_if(retryable, problem.into(), after)
