@@ -14,9 +14,7 @@ mod tests;
 use std::borrow::Cow;
 
 pub use message::plain_message;
-pub use quantity::{
-    Unit, duration, duration_in, epoch, millis, seconds, size, size_in, size_with_unit, time, whole,
-};
+pub use quantity::{Unit, duration, duration_in, epoch, millis, size, size_with_unit, time, whole};
 pub use strict::{FieldNames, Strict, strict};
 pub use url::Url;
 

@@ -44,7 +44,7 @@ pub use self::session::{
     EventInput, PublishEvents, ResultEffects, SessionSignalled, SignalSession, StopTurn,
 };
 pub use self::task_input::{TaskInput, agreed_namespace};
-pub use self::trace::{TraceParent, trace_of, traceparent};
+pub use self::trace::{TraceParent, traceparent};
 pub use self::workflow::{
     EntryInput, GraphInput, GraphTaskInput, JournalOutcome, JournalOutcomes, SendSignal,
     SupplyResult, TimeSkipped, WriteJournal, WriteJournals,

@@ -74,19 +74,9 @@ pub fn millis<'de, D: Deserializer<'de>, T: Field<u64>>(input: D) -> Result<T, D
     with(input, "a duration such as \"1.5s\", or a number of milliseconds", super::millis)
 }
 
-/// Reads a duration as seconds.
-pub fn seconds<'de, D: Deserializer<'de>, T: Field<u64>>(input: D) -> Result<T, D::Error> {
-    with(input, "a duration such as \"2m\", or a number of seconds", super::seconds)
-}
-
 /// Reads a size as bytes.
 pub fn size<'de, D: Deserializer<'de>, T: Field<u64>>(input: D) -> Result<T, D::Error> {
     with(input, "a size such as \"64KiB\", or a number of bytes", super::size)
-}
-
-/// Reads a size as MiB.
-pub fn mebibytes<'de, D: Deserializer<'de>, T: Field<u64>>(input: D) -> Result<T, D::Error> {
-    with(input, "a size such as \"512MiB\", or a number of MiB", |it| super::size_in(it, 1 << 20))
 }
 
 /// Reads a point in time. A `u64` field receives microseconds.

@@ -168,11 +168,6 @@ pub fn millis(text: &str) -> Result<u64, ParseError> {
     duration_in(text, Unit::Millis)
 }
 
-/// Parses a duration as whole seconds.
-pub fn seconds(text: &str) -> Result<u64, ParseError> {
-    duration_in(text, Unit::Seconds)
-}
-
 /// Parses a size such as `512MiB`, `10 MB` or `4096` as bytes. `k`, `M` and `G` are decimal.
 pub fn size(text: &str) -> Result<u64, ParseError> {
     size_with_unit(text, 1)
@@ -199,15 +194,6 @@ pub fn size_with_unit(text: &str, bare: u64) -> Result<u64, ParseError> {
     bytes.map_err(|cause| {
         let forms = format!("write 64KiB, 10MB, 1.5GiB or a number of {}", size_name(bare));
         ParseError::new("size", text, &format!("{cause}; {forms}"))
-    })
-}
-
-/// Parses a size as a whole number of units of `unit_bytes`, which is also the bare unit.
-pub fn size_in(text: &str, unit_bytes: u64) -> Result<u64, ParseError> {
-    let bytes = size_with_unit(text, unit_bytes)?;
-    bytes.checked_div(unit_bytes).filter(|units| units * unit_bytes == bytes).ok_or_else(|| {
-        let cause = format!("{bytes} bytes are not a whole number of {}", size_name(unit_bytes));
-        ParseError::new("size", text, &cause)
     })
 }
 

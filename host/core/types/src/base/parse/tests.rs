@@ -34,7 +34,7 @@ fn durations_accept_ordinary_spellings() {
         assert_eq!(millis(text), Ok(500), "{text}");
     }
     assert_eq!(millis("1.333h"), Ok(4_798_800));
-    assert_eq!(seconds("2 days"), Ok(172_800));
+    assert_eq!(duration_in("2 days", Unit::Seconds), Ok(172_800));
     assert_eq!(millis(&u64::MAX.to_string()), Ok(u64::MAX));
 }
 
@@ -93,9 +93,8 @@ fn sizes_accept_ordinary_spellings_and_name_the_cause_of_others() {
         assert_eq!(size(text), Ok(bytes), "{text}");
     }
     assert_eq!((size("7"), size("7 bytes"), size("0.1KiB")), (Ok(7), Ok(7), Ok(102)));
-    assert_eq!((size_in("64", 1 << 20), size_in("1gib", 1 << 20)), (Ok(64), Ok(1024)));
+    assert_eq!((size_with_unit("64", 1 << 20), size("1gib")), (Ok(64 << 20), Ok(1 << 30)));
     assert_eq!(size_with_unit("1GB", 1 << 20), Ok(1_000_000_000));
-    assert_refused(size_in("1GB", 1 << 20), "whole number of MiB");
     for (text, cause) in [
         ("16EiB", "too large"),
         ("-1", "negative"),

@@ -79,11 +79,6 @@ pub fn traceparent(trace: TraceId, span: u64) -> String {
     TraceParent::sampled(trace, span).to_string()
 }
 
-/// The trace id of a `traceparent` header, or `None` if the header is invalid.
-pub fn trace_of(traceparent: &str) -> Option<TraceId> {
-    TraceParent::parse(traceparent).map(|parent| parent.trace)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -92,8 +87,9 @@ mod tests {
     #[test]
     fn traceparent_round_trips_and_rejects_malformed_headers() {
         let trace = TraceId(0xabcd);
-        assert_eq!(trace_of(&traceparent(trace, 7)), Some(trace));
         let header = traceparent(trace, 7);
+        assert_eq!(TraceParent::parse(&header), Some(TraceParent::sampled(trace, 7)));
+
         let (future, wide) = (header.replacen("00", "ff", 1), header.replacen("00", "000", 1));
         let (short, long) = (header.replace("07-", "7-"), header.replace("-01", "-001"));
         let (no_flags, letters) = (header.replace("-01", ""), header.replace("07-", "0x-"));
@@ -102,7 +98,7 @@ mod tests {
             .into_iter()
             .chain(zeros.iter().map(String::as_str))
         {
-            assert_eq!(trace_of(malformed), None, "{malformed}");
+            assert_eq!(TraceParent::parse(malformed), None, "{malformed}");
         }
     }
 
