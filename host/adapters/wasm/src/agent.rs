@@ -8,7 +8,7 @@
 //!
 //! | Folder | Subject |
 //! |---|---|
-//! | `node` | What a node sees: work, services, grants and settings |
+//! | `node` | The interface to the node: work, services, grants and settings |
 //! | `running` | Admission, linking, instances and their output |
 //! | `store` | The data in an instance's store, and the guest's types |
 //! | `services` | Keys, calls, blobs, swarms, tasks and locks |

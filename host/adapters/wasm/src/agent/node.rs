@@ -1,5 +1,5 @@
-//! What a node sees of an agent: the work that it hands over, the services that it provides, and
-//! the agent's grants and settings.
+//! The interface to the node: the work that it hands to an agent, the services that it provides,
+//! and the agent's grants and settings.
 
 pub mod actions;
 pub(super) mod env;
