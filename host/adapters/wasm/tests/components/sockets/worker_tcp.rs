@@ -75,15 +75,16 @@ async fn dropped_connection_gives_up_on_a_server_that_does_not_read() {
 }
 
 #[tokio::test]
-async fn failure_of_a_delayed_write_is_the_answer_to_every_call() {
-    let (mut guest, server) = connected().await;
+async fn failure_of_a_delayed_write_is_the_answer_to_every_call_but_a_read() {
+    let (mut guest, mut server) = connected().await;
     assert_eq!(guest.answer("fill 5000").await, "5000");
 
+    server.write_all(b"too large").await.unwrap();
     drop(server);
-    for command in ["established", "read 1", "write again", "tls db.test"] {
+    for command in ["established", "write again", "tls db.test"] {
         guest.ends_with(command, "Reset").await;
     }
-    assert!(guest.egress().open.is_closed());
+    assert_eq!(guest.answer("read 64;peek 1").await, "too large;Some([])");
 }
 
 #[tokio::test]

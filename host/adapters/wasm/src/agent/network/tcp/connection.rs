@@ -88,7 +88,11 @@ impl Connection {
     }
 
     pub(in crate::agent) fn established(&self) -> Result<Option<TcpPeer>, TcpError> {
-        Ok(self.0.lock().stream()?.map(|stream| stream.peer()))
+        let mut state = self.0.lock();
+        let Some(stream) = state.stream()? else { return Ok(None) };
+
+        stream.check_sent()?;
+        Ok(Some(stream.peer()))
     }
 
     pub(in crate::agent) fn start_tls(&self, options: TlsOptions) -> Result<(), TcpError> {
@@ -99,6 +103,7 @@ impl Connection {
         if stream.is_shut_down() || stream.peer().tls.is_some() {
             return Err(Kind::Invalid.because("the connection is shut down, or has TLS already"));
         }
+        stream.check_sent()?;
 
         // Such bytes would be read as if they had been encrypted.
         if stream.has_unread() {
@@ -111,7 +116,8 @@ impl Connection {
             unreachable!("the connection is open")
         };
         let handshake = async move {
-            poll_fn(|cx| stream.poll_send(cx)).await?;
+            poll_fn(|cx| stream.poll_send(cx)).await;
+            stream.check_sent()?;
             stream.into_inner().start_tls(options).await
         };
         state.task = Some(spawn(open(Arc::clone(&self.0), handshake)));
@@ -144,9 +150,11 @@ impl Connection {
         if is_busy {
             return Ok(0);
         }
+        stream.check_sent()?;
 
         let length = stream.queue(data);
-        self.send(&mut state)?;
+        self.send(&mut state);
+        state.stream()?.map_or(Ok(()), BufferedStream::check_sent)?;
         Ok(length)
     }
 
@@ -159,8 +167,7 @@ impl Connection {
 
         stream.shut_down();
         if state.task.is_none() {
-            // The guest's next call gets the failure.
-            self.send(&mut state).ok();
+            self.send(&mut state);
         }
     }
 
@@ -169,14 +176,10 @@ impl Connection {
     }
 
     /// Sends what the operating system takes at once, and leaves the rest to a task.
-    fn send(&self, state: &mut State) -> Result<(), TcpError> {
-        match state.poll_send(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(sent) => sent.map_err(|error| state.fail(error)),
-            Poll::Pending => {
-                let is_dropped = state.is_dropped.subscribe();
-                state.task = Some(spawn(send_rest(Arc::clone(&self.0), is_dropped)));
-                Ok(())
-            }
+    fn send(&self, state: &mut State) {
+        if state.poll_send(&mut Context::from_waker(Waker::noop())).is_pending() {
+            let is_dropped = state.is_dropped.subscribe();
+            state.task = Some(spawn(send_rest(Arc::clone(&self.0), is_dropped)));
         }
     }
 }
@@ -219,11 +222,12 @@ impl State {
         reserved.map_err(|error| self.fail(error))
     }
 
-    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), TcpError>> {
-        match self.stream()? {
-            Some(stream) => stream.poll_send(cx),
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        match &mut self.phase {
+            Phase::Open(stream) => stream.poll_send(cx),
             // A handshake has taken over the bytes, and has aborted the task that asks.
-            None => Poll::Pending,
+            Phase::Opening => Poll::Pending,
+            Phase::Failed(_) => Poll::Ready(()),
         }
     }
 
@@ -301,11 +305,8 @@ async fn send_rest(shared: Shared, mut is_dropped: watch::Receiver<bool>) {
     // The outcome is recorded under the same lock, so the guest never sees a task that has nothing left.
     let sent = poll_fn(|cx| {
         let mut state = shared.lock();
-        state.poll_send(cx).map(|sent| match sent {
-            Ok(()) if *state.is_dropped.borrow() => state.close(),
-            Ok(()) => state.end_task(),
-            Err(error) => drop(state.fail(error)),
-        })
+        let is_dropped = *state.is_dropped.borrow();
+        state.poll_send(cx).map(|()| if is_dropped { state.close() } else { state.end_task() })
     });
     let abandoned = async {
         is_dropped.changed().await.ok();
@@ -316,5 +317,78 @@ async fn send_rest(shared: Shared, mut is_dropped: watch::Receiver<bool>) {
         biased;
         () = sent => {}
         () = abandoned => shared.lock().close(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_types::service::ReplyFuture;
+
+    use super::*;
+
+    /// A server that has answered and reset the connection.
+    struct Refusing {
+        chunks: Vec<&'static [u8]>,
+        /// Whether the first write has to wait, so that it fails in the background.
+        is_full: bool,
+    }
+
+    impl TcpStream for Refusing {
+        fn peer(&self) -> TcpPeer {
+            unreachable!()
+        }
+
+        fn poll_read(
+            &mut self,
+            _: &mut Context<'_>,
+            to: &mut [u8],
+        ) -> Poll<Result<usize, TcpError>> {
+            let chunk = self.chunks.pop().unwrap_or_default();
+            to[..chunk.len()].copy_from_slice(chunk);
+            Poll::Ready(Ok(chunk.len()))
+        }
+
+        fn poll_write(&mut self, _: &mut Context<'_>, _: &[u8]) -> Poll<Result<usize, TcpError>> {
+            if mem::take(&mut self.is_full) { Poll::Pending } else { Poll::Ready(Err(reset())) }
+        }
+
+        fn poll_flush(&mut self, _: &mut Context<'_>) -> Poll<Result<(), TcpError>> {
+            unreachable!()
+        }
+
+        fn poll_shutdown(&mut self, _: &mut Context<'_>) -> Poll<Result<(), TcpError>> {
+            unreachable!()
+        }
+
+        fn start_tls(
+            self: Box<Self>,
+            _options: TlsOptions,
+        ) -> ReplyFuture<Result<Box<dyn TcpStream>, TcpError>> {
+            unreachable!()
+        }
+    }
+
+    fn reset() -> TcpError {
+        Kind::Reset.because("reset")
+    }
+
+    #[tokio::test]
+    async fn failed_write_keeps_the_bytes_that_have_arrived() {
+        for is_full in [false, true] {
+            let server = Refusing { chunks: vec![b"large", b"too "], is_full };
+            let stream = BufferedStream::new(Box::new(server));
+            let connection = Connection::new(Phase::Open(stream), None);
+            assert_eq!(connection.read(1), Ok(Some(b"t".to_vec())));
+
+            assert_eq!(connection.write(b"body"), if is_full { Ok(4) } else { Err(reset()) });
+            connection.readiness(Direction::Write).ready().await;
+
+            assert_eq!(connection.read(64), Ok(Some(b"oo ".to_vec())));
+            assert_eq!(connection.read(64), Ok(Some(b"large".to_vec())));
+            // The reader gets the error unless the writer has.
+            let end = if is_full { Err(reset()) } else { Ok(Some(Vec::new())) };
+            assert_eq!(connection.read(64), end);
+            assert_eq!(connection.write(b"more"), Err(reset()));
+        }
     }
 }

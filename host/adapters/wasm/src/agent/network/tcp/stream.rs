@@ -16,6 +16,10 @@ pub(super) struct BufferedStream {
     has_incoming_ended: bool,
     unsent: Vec<u8>,
     is_shut_down: bool,
+    /// The error that has ended the outgoing stream. The bytes that had arrived can still be read,
+    /// and often say why the server has closed the connection.
+    send_error: Option<TcpError>,
+    is_send_error_reported: bool,
 }
 
 impl BufferedStream {
@@ -27,6 +31,8 @@ impl BufferedStream {
             has_incoming_ended: false,
             unsent: Vec::new(),
             is_shut_down: false,
+            send_error: None,
+            is_send_error_reported: false,
         }
     }
 
@@ -49,7 +55,18 @@ impl BufferedStream {
             self.unread = 0..length;
             self.has_incoming_ended = length == 0;
         }
+
+        // The system reports a reset only once, so a truncated stream would seem complete.
+        if self.has_incoming_ended && !self.is_send_error_reported {
+            self.check_sent()?;
+        }
         Poll::Ready(Ok(()))
+    }
+
+    /// Returns the error that has ended the outgoing stream, for the guest.
+    pub(super) fn check_sent(&mut self) -> Result<(), TcpError> {
+        self.is_send_error_reported = self.send_error.is_some();
+        self.send_error.clone().map_or(Ok(()), Err)
     }
 
     /// Takes bytes that have been received.
@@ -72,8 +89,15 @@ impl BufferedStream {
         self.is_shut_down = true;
     }
 
-    /// Hands all that is queued to the operating system.
-    pub(super) fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), TcpError>> {
+    /// Hands all that is queued to the operating system. [`Self::check_sent`] has the outcome.
+    pub(super) fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.send_error.is_none() {
+            self.send_error = ready!(self.poll_write_all(cx)).err();
+        }
+        Poll::Ready(())
+    }
+
+    fn poll_write_all(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), TcpError>> {
         while !self.unsent.is_empty() {
             let length = ready!(self.stream.poll_write(cx, &self.unsent))?;
             if length == 0 {
