@@ -1,5 +1,6 @@
 //! The TLS settings of outgoing connections: the machine's roots, and what a program asks for.
 
+mod constraints;
 mod verifier;
 
 use std::net::IpAddr;

@@ -146,12 +146,13 @@ impl Identity {
     fn server(&self, version: &'static SupportedProtocolVersion) -> ServerConfig {
         let builder = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER));
         let builder = builder.with_protocol_versions(&[version]).unwrap();
-        builder.with_no_client_auth().with_cert_resolver(self.signed_with(&self.key))
+        builder.with_no_client_auth().with_cert_resolver(self.presenting(&[], &self.key))
     }
 
-    fn signed_with(&self, key: &KeyPair) -> Arc<SingleCertAndKey> {
+    fn presenting(&self, intermediates: &[&Self], key: &KeyPair) -> Arc<SingleCertAndKey> {
         let key = PROVIDER.key_provider.load_private_key(key.serialize_der().try_into().unwrap());
-        Arc::new(CertifiedKey::new(vec![self.certificate.der().clone()], key.unwrap()).into())
+        let chain = [&self].into_iter().chain(intermediates).map(|it| it.certificate.der().clone());
+        Arc::new(CertifiedKey::new(chain.collect(), key.unwrap()).into())
     }
 }
 
@@ -165,6 +166,14 @@ fn named(common_name: &str, alt_names: &[&str]) -> CertificateParams {
 
 fn authority(mut params: CertificateParams) -> CertificateParams {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params
+}
+
+fn constrained(mut params: CertificateParams) -> CertificateParams {
+    params.name_constraints = Some(NameConstraints {
+        permitted_subtrees: vec![GeneralSubtree::DnsName("shop.test".to_owned())],
+        excluded_subtrees: vec![GeneralSubtree::DnsName("vault.shop.test".to_owned())],
+    });
     params
 }
 
@@ -269,7 +278,7 @@ async fn copy_of_a_trusted_certificate_is_useless_without_its_key() {
     let original = Identity::new(authority(named("db.test", &[])), None);
     for version in [&TLS12, &TLS13] {
         let mut server = original.server(version);
-        server.cert_resolver = original.signed_with(&KeyPair::generate().unwrap());
+        server.cert_resolver = original.presenting(&[], &KeyPair::generate().unwrap());
 
         let error = greeted(server, trusting(&original, "db.test")).await.err().unwrap();
         assert_eq!(error.kind, Kind::Certificate, "{error}");
@@ -278,8 +287,7 @@ async fn copy_of_a_trusted_certificate_is_useless_without_its_key() {
 
 #[tokio::test]
 async fn common_name_counts_neither_for_an_address_nor_under_name_constraints() {
-    let mut params = authority(named("CA", &[]));
-    let ca = Identity::new(params.clone(), None);
+    let ca = Identity::new(authority(named("CA", &[])), None);
     let wildcard = Identity::new(named("*.db.test", &[]), Some(&ca));
     assert_accepted(&wildcard, trusting(&ca, "a.db.test")).await;
     assert_refused(&wildcard, trusting(&ca, "a.b.db.test"), "subjectAltName").await;
@@ -287,13 +295,45 @@ async fn common_name_counts_neither_for_an_address_nor_under_name_constraints() 
     let numeric = Identity::new(named("127.0.0.1", &[]), Some(&ca));
     assert_refused(&numeric, trusting(&ca, "127.0.0.1"), "subjectAltName").await;
 
-    params.name_constraints = Some(NameConstraints {
-        permitted_subtrees: vec![GeneralSubtree::DnsName("other.test".to_owned())],
-        excluded_subtrees: Vec::new(),
-    });
-    let constrained = Identity::new(params, None);
-    let outside = Identity::new(named("db.test", &[]), Some(&constrained));
-    assert_refused(&outside, trusting(&constrained, "db.test"), "subjectAltName").await;
+    let shop = Identity::new(constrained(authority(named("Shop", &[]))), None);
+    let outside = Identity::new(named("db", &[]), Some(&shop));
+    assert_refused(&outside, trusting(&shop, "db"), "subjectAltName").await;
+
+    // Only the constraints of the server's own chain count.
+    let roots = ca.certificate.pem() + &shop.certificate.pem();
+    assert_accepted(&wildcard, TlsOptions { roots, ..trusting(&ca, "a.db.test") }).await;
+}
+
+#[tokio::test]
+async fn name_constraints_cover_the_common_name_if_the_program_checks_the_name() {
+    let root = Identity::new(authority(named("Root", &[])), None);
+    let shop = Identity::new(constrained(authority(named("Shop", &[]))), Some(&root));
+
+    for (common_name, alt_names, is_valid) in [
+        ("db.shop.test", &[][..], true),
+        ("*.eu.shop.test", &[], true),
+        ("Shop database", &[], true),
+        ("db.bank.test", &["db.shop.test"], true),
+        ("db.bank.test", &[], false),
+        ("DB.bank.test.", &["127.0.0.1"], false),
+        ("db.workshop.test", &[], false),
+        ("*.bank.test", &[], false),
+        ("vault.shop.test", &[], false),
+        ("*.shop.test", &[], false),
+    ] {
+        let leaf = Identity::new(named(common_name, alt_names), Some(&shop));
+        let mut server = leaf.server(&TLS13);
+        server.cert_resolver = leaf.presenting(&[&shop], &leaf.key);
+
+        // The constraints are those of an intermediate, and then those of the root.
+        for trusted in [&root, &shop] {
+            let options = TlsOptions { verifies_name: false, ..trusting(trusted, "") };
+            let reason = greeted(server.clone(), options).await.err().map(|error| error.reason);
+
+            assert_eq!(reason.is_none(), is_valid, "{common_name}: {reason:?}");
+            assert!(reason.is_none_or(|it| it.contains("name constraints")), "{common_name}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -309,7 +349,7 @@ async fn client_presents_its_identity_and_learns_the_session() {
         .with_protocol_versions(&[&TLS13])
         .unwrap()
         .with_client_cert_verifier(verifier.build().unwrap())
-        .with_cert_resolver(server.signed_with(&server.key));
+        .with_cert_resolver(server.presenting(&[], &server.key));
     config.alpn_protocols = vec![b"postgresql".to_vec()];
 
     let options = TlsOptions {

@@ -16,8 +16,10 @@ use rustls::server::ParsedCertificate;
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, OtherError, PeerMisbehaved, SignatureScheme,
 };
+use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate, X509Version};
 
+use super::constraints::permit_common_names;
 use super::{NO_ROOTS, PROVIDER, Roots};
 
 #[derive(Debug)]
@@ -46,6 +48,8 @@ enum Refusal {
     Authority,
     #[error("hostname mismatch: the certificate has no subjectAltName for {0:?}")]
     NoNames(String),
+    #[error("permitted subtree violation: the CA's name constraints rule out the certificate's CN")]
+    Constrained,
     #[error("{NO_ROOTS}")]
     NoRoots,
 }
@@ -91,12 +95,15 @@ impl Verifier {
             verify_server_cert_signed_by_trust_anchor(&leaf, store, intermediates, now, algorithms)
         };
         let Err(own_error) = verify(&self.own_roots) else {
-            return Ok(self.naming_under_own_roots(intermediates));
+            return verify_common_names(leaf, intermediates, &self.own_roots, now);
         };
 
         let is_unknown = own_error == CertificateError::UnknownIssuer.into();
-        let error = match machine_roots.map(verify) {
-            Some(Ok(())) => return Ok(Naming::AltNames),
+        let error = match machine_roots.map(|roots| verify(roots).map(|()| roots)) {
+            Some(Ok(roots)) => {
+                verify_common_names(leaf, intermediates, roots, now)?;
+                return Ok(Naming::AltNames);
+            }
             Some(Err(error)) if is_unknown => error,
             None if self.trusts_machine && self.own_roots.store.is_empty() => {
                 return Err(Refusal::NoRoots.into());
@@ -105,22 +112,63 @@ impl Verifier {
         };
         Err(unsupported_form(leaf).map_or(error, Error::from))
     }
+}
 
-    /// webpki applies a CA's name constraints only to alternative names, so a CN would evade them.
-    fn naming_under_own_roots(&self, intermediates: &[CertificateDer<'_>]) -> Naming {
-        let is_unconstrained = |certificate: &CertificateDer<'_>| {
-            parse(certificate).is_ok_and(|it| matches!(it.name_constraints(), Ok(None)))
-        };
-        let roots = &self.own_roots.store.roots;
-
-        if roots.iter().all(|root| root.name_constraints.is_none())
-            && intermediates.iter().all(is_unconstrained)
-        {
-            Naming::AltNamesOrCommonName
-        } else {
-            Naming::AltNames
-        }
+/// Checks the CN of a certificate that has a valid chain to `roots` against the chain's constraints.
+fn verify_common_names(
+    leaf: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    roots: &Roots,
+    now: UnixTime,
+) -> Result<Naming, Error> {
+    let parsed = parse(leaf)?;
+    if has_dns_names(&parsed) == Some(true) {
+        return Ok(Naming::AltNames);
     }
+
+    let mut naming = Naming::AltNamesOrCommonName;
+    for issuer in issuers(leaf, intermediates, roots, now).ok_or(CertificateError::UnknownIssuer)? {
+        let issuer = parse(&issuer)?;
+        let constraints = issuer.name_constraints().map_err(|_cause| CertificateError::BadEncoding);
+        let Some(constraints) = constraints? else { continue };
+
+        if !permit_common_names(constraints.value, &parsed) {
+            return Err(Refusal::Constrained.into());
+        }
+        // A name without a dot has passed unchecked.
+        naming = Naming::AltNames;
+    }
+    Ok(naming)
+}
+
+/// The CAs of a valid chain, which rustls does not return.
+fn issuers(
+    leaf: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    roots: &Roots,
+    now: UnixTime,
+) -> Option<Vec<CertificateDer<'static>>> {
+    let leaf = EndEntityCert::try_from(leaf).ok()?;
+    let algorithms = PROVIDER.signature_verification_algorithms.all;
+    let anchors = &roots.store.roots;
+    let usage = KeyUsage::server_auth();
+    let path = leaf.verify_for_usage(algorithms, anchors, intermediates, now, usage, None, None);
+    let path = path.ok()?;
+
+    let is_anchor = |root: &&CertificateDer<'_>| {
+        anchor_from_trusted_cert(root).is_ok_and(|anchor| anchor == *path.anchor())
+    };
+    let root = roots.certificates.iter().find(is_anchor)?;
+
+    let intermediates = path.intermediate_certificates().map(|it| it.der().into_owned());
+    Some(intermediates.chain([root.clone()]).collect())
+}
+
+/// Returns `None` if the alternative names are malformed.
+fn has_dns_names(certificate: &X509Certificate<'_>) -> Option<bool> {
+    let is_dns_name = |name: &GeneralName<'_>| matches!(name, GeneralName::DNSName(_));
+    let names = certificate.subject_alternative_name().ok()?;
+    Some(names.is_some_and(|names| names.value.general_names.iter().any(is_dns_name)))
 }
 
 fn verify_validity(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), Error> {
@@ -158,14 +206,7 @@ fn verify_name(
 
     // As in OpenSSL, the CN counts only without any DNS name, and never for an IP address.
     let leaf = parse(leaf)?;
-    let has_dns_names = match leaf.subject_alternative_name() {
-        Ok(Some(names)) => {
-            names.value.general_names.iter().any(|it| matches!(it, GeneralName::DNSName(_)))
-        }
-        Ok(None) => false,
-        Err(_malformed) => true,
-    };
-    if has_dns_names {
+    if has_dns_names(&leaf) != Some(false) {
         return Err(error);
     }
 
