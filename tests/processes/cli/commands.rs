@@ -126,6 +126,24 @@ async fn end(mut command: Command) -> Finished {
 }
 
 #[tokio::test]
+async fn wait_prints_a_result_that_is_no_short_line() {
+    let shell = Shell::open().await;
+    shell.start_worker("echo").await;
+    let (paragraph, book) = ("word ".repeat(100), "word ".repeat(2_000));
+
+    for (result, end) in [
+        ("done\n", "completed done\n"),
+        ("one\ntwo", "completed\none\ntwo\n"),
+        (&paragraph, &format!("completed {paragraph}\n")),
+        (&book, "completed 10000 B (use -o json to see the content)\n"),
+    ] {
+        let waited =
+            shell.run(&["task", "submit", "-c", "echo", "-i", result, "--wait"]).await.is(0);
+        assert!(waited.out.ends_with(end), "{}", waited.out);
+    }
+}
+
+#[tokio::test]
 async fn task_round_trips_through_worker() {
     let shell = Shell::open().await;
     shell.start_worker("echo").await;

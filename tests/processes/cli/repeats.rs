@@ -20,6 +20,7 @@ fn second_deploy_keeps_what_it_does_not_name() {
     expected["env"] = json!({ "A": "1", "B": "2" });
     assert_eq!(changed.json()["spec"], expected);
     assert!(!changed.err.contains("replicas:"), "{changed:?}");
+    assert!(changed.err.contains("changes env: sets B\n"), "{changed:?}");
     deploy("").says("already has this plugin and these settings");
 
     let widened = deploy("--http public --tcp DB.test:1 --tcp db.test:2");
@@ -33,14 +34,15 @@ fn second_deploy_keeps_what_it_does_not_name() {
     shell.run("quorate agent deploy dev-echo --tcp db.test").is(2).says("HOST:PORT");
 
     let narrowed = deploy("--grant log --unset http --unset env=A --unset secret --unset fresh");
-    let spec = &narrowed.json()["spec"];
+    let spec = &narrowed.says("changes env: removes A\n").json()["spec"];
     assert_eq!(
         [&spec["grants"], &spec["http"], &spec["env"], &spec["secrets"], &spec["fresh"]],
         [&json!(["log"]), &json!([]), &json!({ "B": "2" }), &Value::Null, &json!(false)]
     );
     shell.run("quorate agent deploy dev-echo --unset grant=log").is(2).says("as a whole");
 
-    let spec = deploy("--replace --replicas 0").json()["spec"].take();
+    let replaced = deploy("--replace --replicas 0").says("changes grants: log -> default");
+    let spec = replaced.json()["spec"].take();
     assert_eq!([&spec["on"], &spec["slots"]], [&json!({}), &json!(1)]);
     shell.run("quorate agent undeploy dev-echo --no-wait").is(0);
 }

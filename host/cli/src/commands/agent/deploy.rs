@@ -351,7 +351,7 @@ fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 21] {
         ("replicas", Some(spec.replicas.to_string())),
         ("concurrency", Some(spec.slots.to_string())),
         ("weight", Some(spec.weight.to_string())),
-        ("grants", Some(spec.grants.as_ref().map_or("all".to_owned(), comma_list))),
+        ("grants", Some(spec.grants.as_ref().map_or("default".to_owned(), comma_list))),
         ("on", pairs(&spec.on)),
         ("labels", pairs(&spec.labels)),
         ("capabilities", list(spec.capabilities.clone().unwrap_or_default().into())),
@@ -391,10 +391,24 @@ pub(super) fn print_changes(before: &DeploymentView, after: &DeploymentView) {
 
     let pairs = settings(&before.spec).into_iter().zip(settings(&after.spec));
     for ((setting, old), (_setting, new)) in pairs {
-        if old != new {
+        if old != new && setting != "env" {
             print(setting, &shown(old), &shown(new));
         }
     }
+    if let Some(changes) = env_changes(&before.spec.env, &after.spec.env) {
+        notice(&format!("note: deployment `{}` changes env: {changes}", after.name));
+    }
+}
+
+/// Shows no value, because a variable may hold a password and a deploy's output is often logged.
+fn env_changes(old: &BTreeMap<String, String>, new: &BTreeMap<String, String>) -> Option<String> {
+    let set = new.iter().filter(|(name, value)| old.get(*name) != Some(value));
+    let set = set.map(|(name, _value)| format!("sets {name}"));
+    let removed = old.keys().filter(|name| !new.contains_key(*name));
+    let removed = removed.map(|name| format!("removes {name}"));
+
+    let changes: Vec<String> = set.chain(removed).collect();
+    (!changes.is_empty()).then(|| changes.join(", "))
 }
 
 pub(super) fn rows(deployments: &[DeploymentView]) -> Table {

@@ -18,6 +18,8 @@ use crate::exit::{Exit, fatal};
 use crate::output::{self, notice, raw};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+/// A text result is printed if it fills at most about two screens.
+const RESULT_BYTES_MAX: usize = 8 << 10;
 
 impl Session<'_> {
     /// Prints each state change, and fails unless the task completes.
@@ -35,7 +37,7 @@ impl Session<'_> {
                 never = self.show_progress(last.as_ref(), &mut shown) => match never {},
             };
             let Some(task) = next.transpose()? else { break };
-            self.output.emit(&task, line)?;
+            self.output.emit_lines(&task, lines)?;
             last = Some(task);
         }
         let Some(task) = last else { anyhow::bail!("the watch of {id} ended without a state") };
@@ -123,7 +125,8 @@ fn check_completed(task: &TaskView) -> anyhow::Result<()> {
     Err(fatal(Exit::Failed, message, format!("quorate task why {id}")))
 }
 
-fn line(task: &TaskView) -> String {
+/// The task's state, followed by its result. A text of several lines starts on a line of its own.
+fn lines(task: &TaskView) -> Vec<String> {
     let mut parts = vec![task.id.to_string(), task.state.to_string()];
     if let Some(lease) = &task.lease {
         parts.push(format!("by agent {} in attempt {}", lease.agent, lease.attempt));
@@ -133,8 +136,19 @@ fn line(task: &TaskView) -> String {
     if let Some(error) = task.error.as_ref().filter(|_error| !is_superseded) {
         parts.push(format!("({})", first_line(error)));
     }
-    if let Some(result) = &task.result {
-        parts.push(payload_text(result));
+
+    let result = task.result.as_ref().map(result_lines).unwrap_or_default();
+    if let [line] = &result[..] {
+        parts.push(line.clone());
+        return vec![parts.join(" ")];
     }
-    parts.join(" ")
+    [parts.join(" ")].into_iter().chain(result).collect()
+}
+
+fn result_lines(result: &Payload) -> Vec<String> {
+    let Payload::Inline(bytes) = result else { return vec![payload_text(result)] };
+    match std::str::from_utf8(bytes) {
+        Ok(text) if text.len() <= RESULT_BYTES_MAX => text.lines().map(str::to_owned).collect(),
+        Ok(_) | Err(_) => vec![payload_text(result)],
+    }
 }
