@@ -127,6 +127,18 @@ def only_true_approves_and_other_tools_go_on(t: Trial) -> None:
 
 
 @case()
+def nobody_is_asked_to_approve_arguments_that_do_not_fit(t: Trial) -> None:
+    misfit = {"call": 0, "tool": "refund", "arguments": ["a"], "keywords": {"twice": True}}
+    run, runner = start(t, {"calls": [misfit]}, DONE)
+
+    expect(result_of(run)[0], 7)
+    [refusal] = runner.outcomes()
+    assert str(refusal).startswith("error: the arguments do not fit: "), refusal
+    events = t.api.send("GET", f"/v1/tasks/{run.id}/events?follow=false", None, "")
+    assert b"approval" not in events, events
+
+
+@case()
 def approval_does_not_cover_the_call_of_a_later_try(t: Trial) -> None:
     run, runner = start(t, calls((0, "refund", "small"), (1, "refund", "b")), {"mismatch": "-"})
     earlier = approvals(t, run, 2)

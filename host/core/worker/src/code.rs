@@ -5,8 +5,9 @@
 //! no runner. A layer only follows the verdicts:
 //!
 //! 1. It asks for `Ask::Code`, and waits for the verdict. One without `next` is the result.
-//! 2. For all the verdict's calls at once, it waits for the call's signal, if there is one, and runs
-//!    the tool as a step unless that signal is `false`. It ignores the step's result or failure.
+//! 2. For all the verdict's calls at once, it runs the tool as a step, and ignores the step's result or
+//!    failure. A call that needs approval first has a step that fails if the arguments do not fit the
+//!    tool, and then a signal. The call ends at that failure, or if the signal is `false`.
 //! 3. It asks for `Ask::NextRound` under the name in `next`, and goes on as in 1.
 //!
 //! The core sees the signals and the steps' outcomes when it delivers them. With the name `plan`, the
@@ -15,6 +16,7 @@
 //! | Name | Entry |
 //! |---|---|
 //! | `plan` | The first verdict |
+//! | `plan/3/check-refund` | The step that checks the arguments of call 3. The core adds the event that asks for the approval. |
 //! | `plan/3/approve-refund-9f2c1e7a` | The signal that approves call 3 |
 //! | `plan/3/refund` | The step of call 3 |
 //! | `plan/round/1` | The verdict after the first round of calls |
@@ -52,9 +54,8 @@ const PRINTED_BYTES_MAX: usize = 64 << 10;
 const HISTORY_BYTES_MAX: usize = CALL_BYTES_MAX;
 /// A call's share of that apart from its values. It leaves space for the error of a large result.
 const CALL_OVERHEAD_BYTES: usize = 384;
-/// An approval is an event, which may have 64 KiB. The events of one step may have 1 MiB.
+/// An approval is an event, which may have 64 KiB.
 const APPROVAL_BYTES_MAX: usize = 48 << 10;
-const ROUND_APPROVALS_BYTES_MAX: usize = 512 << 10;
 /// The text with which a tool or an approver tells the code of a failure. A longer one is cut.
 const TOOL_ERROR_BYTES_MAX: usize = 2 << 10;
 
@@ -137,12 +138,13 @@ impl CodeRun {
             return None;
         }
 
-        let has_entry =
-            |call: &ToolCall| call.step == entry || call.signal.as_deref() == Some(entry);
+        let has_entry = |call: &ToolCall| {
+            call.step == entry || call.is_check(entry) || call.signal.as_deref() == Some(entry)
+        };
         self.rounds.last_mut()?.iter_mut().find(|call| has_entry(&call.asked))
     }
 
-    /// Whether this is the step or the signal of a call in the current round.
+    /// Whether this is a step or the signal of a call in the current round.
     pub(crate) fn has_entry(&mut self, entry: &str) -> bool {
         self.call_of(entry).is_some()
     }
@@ -152,7 +154,12 @@ impl CodeRun {
 impl CodeRun {
     /// Whether a call's step may begin.
     pub(crate) fn is_approved(&mut self, step: &str) -> bool {
-        self.call_of(step).is_some_and(|call| call.is_approved)
+        self.call_of(step).is_some_and(|call| call.is_approved || call.asked.is_check(step))
+    }
+
+    /// The event that asks for a call's approval, if this step has checked the call's arguments.
+    pub(crate) fn approval_event(&mut self, step: &str) -> Option<Bytes> {
+        self.call_of(step).filter(|call| call.asked.is_check(step))?.asked.approval_event()
     }
 
     /// Whether a call was recorded without a signal, by code in which its tool needed no approval.
@@ -205,6 +212,7 @@ impl CodeRun {
         let tool = &call.asked.tool;
 
         let outcome = match outcome {
+            Ok(_) if call.asked.is_check(step) => return,
             // An operator may have supplied the result.
             Ok(result) => Json::parse(result)
                 .map_err(|defect| format!("the tool's result is not valid JSON: {defect}")),
@@ -377,7 +385,6 @@ impl CodeRun {
         if self.history_bytes + calls.iter().map(call_bytes).sum::<usize>() > HISTORY_BYTES_MAX {
             return Err(CodeError::limit(HISTORY_LIMIT.to_owned()));
         }
-        check_approvals(&calls)?;
         Ok(calls)
     }
 
@@ -395,12 +402,20 @@ impl CodeRun {
 
         let name = &self.name;
         let needs_approval = self.code.approve.contains(&tool);
+
+        // An approver must be able to see all that the approval covers.
+        if needs_approval && arguments.len() + keywords.len() > APPROVAL_BYTES_MAX {
+            let limit = "the arguments of a call that needs approval may have 48 KiB";
+            return Err(CodeError::limit(limit.to_owned()));
+        }
+
+        let check = needs_approval.then(|| format!("{name}/{call}/check-{tool}"));
         let signal = needs_approval
             .then(|| format!("{name}/{call}/approve-{tool}-{:08x}", rng.next_u64() >> 32));
 
         let step = format!("{name}/{call}/{tool}");
         let once = self.code.once.contains(&tool);
-        Ok(ToolCall { tool, arguments, keywords, call, signal, step, once })
+        Ok(ToolCall { tool, arguments, keywords, call, check, signal, step, once })
     }
 
     /// Takes a recorded verdict. Returns whether another follows.
@@ -430,18 +445,4 @@ impl CodeRun {
 
 fn call_bytes(call: &ToolCall) -> usize {
     CALL_OVERHEAD_BYTES + call.argument_bytes()
-}
-
-/// An approver must be able to see all that the approval covers.
-fn check_approvals(calls: &[ToolCall]) -> Result<(), CodeError> {
-    let sizes = || calls.iter().filter(|call| call.signal.is_some()).map(ToolCall::argument_bytes);
-
-    let limit = if sizes().any(|bytes| bytes > APPROVAL_BYTES_MAX) {
-        "the arguments of a call that needs approval may have 48 KiB"
-    } else if sizes().sum::<usize>() > ROUND_APPROVALS_BYTES_MAX {
-        "the arguments of the calls that await approval together may have 512 KiB"
-    } else {
-        return Ok(());
-    };
-    Err(CodeError::limit(limit.to_owned()))
 }

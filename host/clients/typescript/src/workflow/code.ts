@@ -10,6 +10,8 @@ import type { Run } from "./run.js";
 import { stepRequest } from "./step.js";
 
 type Tool = (...args: unknown[]) => unknown;
+/** Returns a call's tool with its arguments, or throws if they do not fit. */
+type Bind = (call: Call) => () => unknown;
 
 /** A tool's failure is final for the code, so no later attempt can make up for a short outage. */
 const TOOL_RETRIES = 3;
@@ -27,6 +29,7 @@ interface Call {
   tool: string;
   arguments: unknown[];
   keywords: object;
+  check?: string;
   signal?: string;
   step: string;
   once?: boolean;
@@ -43,13 +46,13 @@ export async function runCode(
   const { language, tools = {}, backoffMs, timeoutMs } = options;
   const retries = options.retries ?? Math.max(run.stepRetries, TOOL_RETRIES);
   const mayRound = language === "python";
-  const listed = Object.entries(tools) as [string, Tool][];
-  const functions = new Map(listed.map(([key, tool]) => [key, mayRound ? exact(tool) : tool]));
+  const functions = new Map(Object.entries(tools) as [string, Tool][]);
+  const bind = (call: Call) => bound(call, functions.get(call.tool), mayRound);
   const stepOptions = { retries, backoffMs, timeoutMs };
 
   while (verdict.next !== undefined) {
     const calls = verdict.calls ?? [];
-    await Promise.all(calls.map((call) => makeCall(run, call, functions.get(call.tool), stepOptions)));
+    await Promise.all(calls.map((call) => makeCall(run, call, bind, stepOptions)));
     verdict = (await run.nextVerdict(verdict.next)) as Verdict;
   }
 
@@ -85,22 +88,23 @@ function encodeCode(source: unknown, options: CodeOptions): Uint8Array {
   return Buffer.from(stringify({ language, source: text, tools: Object.keys(tools), approve, once }));
 }
 
-async function makeCall(run: Run, call: Call, tool: Tool | undefined, options: StepOptions) {
-  if (call.signal !== undefined) {
-    const isApproved = (await run.waitForSignal(call.signal)) as Payload;
-    if (!isApproved.json()) return;
-  }
-
+async function makeCall(run: Run, call: Call, bind: Bind, options: StepOptions) {
   const stepOptions = call.once ? { ...options, retries: 0, once: true } : options;
+
   try {
-    await run.step(call.step, () => callTool(call, tool), stepOptions);
+    if (call.check !== undefined && call.signal !== undefined) {
+      await run.step(call.check, () => void bind(call), { retries: 0 });
+      const isApproved = (await run.waitForSignal(call.signal)) as Payload;
+      if (!isApproved.json()) return;
+    }
+    await run.step(call.step, async () => toJson(await bind(call)()), stepOptions);
   } catch (error) {
-    // The core passes the step's result or failure to the code.
+    // The core passes a step's result or failure to the code.
     if (!(error instanceof StepFailedError)) throw error;
   }
 }
 
-async function callTool(call: Call, tool: Tool | undefined): Promise<unknown> {
+function bound(call: Call, tool: Tool | undefined, mayRound: boolean): () => unknown {
   // Earlier code may have recorded the call.
   if (!tool) throw new PermanentError("the tool no longer exists");
 
@@ -108,24 +112,22 @@ async function callTool(call: Call, tool: Tool | undefined): Promise<unknown> {
   if (Object.keys(call.keywords).length > 0) {
     throw new PermanentError("the arguments do not fit: pass them by position, without keywords");
   }
+  // A rounded id would name another record.
+  if (mayRound && isRounded(call.arguments)) {
+    throw new PermanentError("the arguments do not fit: pass a number beyond 2^53 as a string");
+  }
 
   // A try may change its arguments, and the next one must get those that were approved.
-  const result = await tool(...(JSON.parse(JSON.stringify(call.arguments)) as unknown[]));
+  return () => tool(...(JSON.parse(JSON.stringify(call.arguments)) as unknown[]));
+}
 
+function toJson(result: unknown): unknown {
   try {
     return JSON.parse(stringify(result ?? null));
   } catch (error) {
     const reason = (error as Error).message;
     throw new PermanentError(`the tool has run, but its result is not JSON: ${reason}`);
   }
-}
-
-/** A rounded id would name another record. */
-function exact(tool: Tool): Tool {
-  return (...args) => {
-    if (!isRounded(args)) return tool(...args);
-    throw new PermanentError("the arguments do not fit: pass a number beyond 2^53 as a string");
-  };
 }
 
 /** Whether parsing may have changed a number, because Python has larger integers. */

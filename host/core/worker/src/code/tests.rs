@@ -150,17 +150,32 @@ fn approval_is_the_handlers_choice_and_has_a_name_that_cannot_be_foreseen() {
     lying["signal"] = Value::Null;
     lying["once"] = json!(false);
 
-    let [one, other] = [1, 2].map(|seed| Trial::of(code(""), seed).call([lying.clone()]));
+    let mut trials = [1, 2].map(|seed| Trial::of(code(""), seed));
+    let [one, other] = trials.each_mut().map(|trial| trial.call([lying.clone()]));
     assert!(signal_of(&one).starts_with("plan/0/approve-refund-") && one.calls[0].once);
     assert_ne!(signal_of(&one), signal_of(&other));
 
-    let events: Vec<_> = one.approval_events().collect();
+    let event = trials[0].run.approval_event("plan/0/check-refund").expect("an event");
     let expected = json!({
         "type": "approval", "signal": signal_of(&one), "call": 0, "tool": "refund",
         "args": ["a"], "keywords": {},
     });
-    assert_eq!(events.len(), 1);
-    assert_eq!(serde_json::from_slice::<Value>(&events[0]).expect("JSON"), expected);
+    assert_eq!(serde_json::from_slice::<Value>(&event).expect("JSON"), expected);
+    assert_eq!(trials[0].run.approval_event("plan/0/refund"), None);
+}
+
+#[test]
+fn check_approves_nothing_and_its_failure_ends_the_call() {
+    let mut trial = Trial::new();
+    trial.call([call(0, "refund", "a")]);
+    let check = "plan/0/check-refund";
+
+    trial.run.on_step(check, Ok(b"true"));
+    assert!(!trial.run.is_approved("plan/0/refund") && !trial.run.is_round_over());
+
+    let misfit = Failure::permanent("the arguments do not fit").of_step(check.to_owned());
+    trial.run.on_step(check, Err(&misfit));
+    assert_eq!(trial.last_result()["error"], "the arguments do not fit");
 }
 
 #[test]
@@ -235,7 +250,6 @@ fn limits_hold_whatever_the_runner_answers() {
         (talkative, "64 KiB"),
         (calls(CALLS_MAX + 1, "price", 1), "256 tool calls"),
         (calls(1, "refund", APPROVAL_BYTES_MAX), "48 KiB"),
-        (calls(20, "refund", 40 << 10), "512 KiB"),
     ] {
         let error = error_of(&verdict);
         assert!(error.starts_with("LimitError: ") && error.contains(limit), "{error}");

@@ -52,15 +52,6 @@ impl Verdict {
     pub(crate) fn encode(&self) -> Bytes {
         json::encode(self)
     }
-
-    /// The events that ask for the approvals of the calls.
-    pub(crate) fn approval_events(&self) -> impl Iterator<Item = Bytes> {
-        self.calls.iter().filter_map(|call| {
-            let ToolCall { tool, arguments, keywords, call, signal, .. } = call;
-            let signal = signal.as_deref()?;
-            Some(json::encode(&Approval { signal, call: *call, tool, args: arguments, keywords }))
-        })
-    }
 }
 
 /// The adapters for AI libraries emit the same fields.
@@ -85,6 +76,9 @@ pub struct ToolCall {
     pub keywords: Json,
     /// The number of the call.
     pub(super) call: u32,
+    /// The step that checks the arguments before anyone is asked to approve them, if there is a signal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub check: Option<String>,
     /// The signal that has to approve the call, if any. The core delivers it as `true` or `false`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub signal: Option<String>,
@@ -98,6 +92,16 @@ pub struct ToolCall {
 impl ToolCall {
     pub(super) fn argument_bytes(&self) -> usize {
         self.arguments.len() + self.keywords.len()
+    }
+
+    pub(super) fn is_check(&self, step: &str) -> bool {
+        self.check.as_deref() == Some(step)
+    }
+
+    pub(super) fn approval_event(&self) -> Option<Bytes> {
+        let Self { tool, arguments, keywords, call, signal, .. } = self;
+        let signal = signal.as_deref()?;
+        Some(json::encode(&Approval { signal, call: *call, tool, args: arguments, keywords }))
     }
 }
 

@@ -11,7 +11,7 @@ use quorate_types::workflow::EntryKind;
 use quorate_types::{TaskSpec, TraceId};
 
 use super::operation::Request;
-use super::{Delivery, OperationId, Order, Run, StepOptions, StepResult, TryId};
+use super::{Delivery, OperationId, Order, Run, StepOptions, StepResult};
 use crate::code::{Code, CodeRun, Inputs, Verdict};
 use crate::context::Cx;
 use crate::failure::{Failure, retry_command};
@@ -27,7 +27,6 @@ const VERDICT_STEP: StepOptions = StepOptions {
 
 /// A call of the runner that has no answer yet.
 struct Asking {
-    id: TryId,
     ticket: Ticket,
     inputs: Inputs,
 }
@@ -134,17 +133,24 @@ impl Run {
         )))
     }
 
-    /// Fails a tool's step if the code could not get its result.
+    /// Fails a tool's step if the code could not get its result. After a check, asks for the approval.
     pub(super) fn admit_result(
         &mut self,
         step: OperationId,
         result: StepResult,
     ) -> Result<StepResult, Failure> {
         let name = self.scheduler.name_of(step);
-        if let Some(code_run) = self.code.with_call(name) {
+        let Some(code_run) = self.code.with_call(name) else { return Ok(result) };
+
+        if let Some(event) = code_run.approval_event(name) {
+            // As an event of the try, it is stored once, together with the step.
+            let origin = self.scheduler.current_try(step);
+            origin.map_or(Ok(()), |id| self.emit(Some(id), event))?;
+        } else {
             code_run.admit_result(name, &result.data)?;
-            self.scheduler.deliver_from_journal(step);
         }
+
+        self.scheduler.deliver_from_journal(step);
         Ok(result)
     }
 
@@ -197,7 +203,7 @@ impl Run {
             // A lease that is delivered twice lets another handler record the verdict first.
             match order {
                 Order::Try(step, _id) if !self.code.undelivered.contains(&step) => {}
-                Order::Try(step, id) => self.call_runner(cx, step, id),
+                Order::Try(step, _id) => self.call_runner(cx, step),
                 Order::Abort(step) | Order::Cancel(step) => self.scheduler.on_try_cancelled(step),
             }
         }
@@ -209,7 +215,7 @@ impl Run {
                 && self.code.undelivered.contains(&step)
             {
                 let verdict = self.verdict_on(cx, step, &asking.inputs, answer);
-                self.record(step, asking.id, verdict);
+                self.record(step, verdict);
             }
         }
     }
@@ -219,12 +225,12 @@ impl Run {
         code_run.unwrap_or_else(|| unreachable!("code ends only with its recorded verdict"))
     }
 
-    fn call_runner(&mut self, cx: &mut Cx<'_>, step: OperationId, id: TryId) {
+    fn call_runner(&mut self, cx: &mut Cx<'_>, step: OperationId) {
         let code_run = self.code_run_of(step);
         let inputs = code_run.choose_inputs(cx.now, &mut cx.shared.rng);
         let request = match code_run.request(&inputs) {
             Ok(request) => request,
-            Err(verdict) => return self.record(step, id, Ok(*verdict)),
+            Err(verdict) => return self.record(step, Ok(*verdict)),
         };
 
         let call = RunnerCall {
@@ -236,7 +242,7 @@ impl Run {
             request,
         };
         let ticket = cx.send(WorkRequest::RunCode(Box::new(call)), Retry::ALWAYS);
-        self.code.asking.insert(step, Asking { id, ticket, inputs });
+        self.code.asking.insert(step, Asking { ticket, inputs });
     }
 
     fn verdict_on(
@@ -262,12 +268,8 @@ impl Run {
         })
     }
 
-    /// The approvals are events of the try, so they are stored together with their arguments.
-    fn record(&mut self, step: OperationId, id: TryId, verdict: Result<Verdict, Failure>) {
-        let outcome = verdict.and_then(|verdict| {
-            verdict.approval_events().try_for_each(|event| self.emit(Some(id), event))?;
-            Ok(StepResult { data: verdict.encode(), types: None })
-        });
+    fn record(&mut self, step: OperationId, verdict: Result<Verdict, Failure>) {
+        let outcome = verdict.map(|verdict| StepResult { data: verdict.encode(), types: None });
         self.end_try(step, outcome);
     }
 }

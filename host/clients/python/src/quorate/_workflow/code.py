@@ -59,9 +59,12 @@ class Tools:
     backoff: Duration
     timeout: Duration | None
 
+    def check(self, call: Json) -> Operation:
+        options = 0, self.backoff, None, None, False, False
+        return arguments.step(call["check"], _check, (self._tool_of(call), call), *options)
+
     def step(self, call: Json) -> Operation:
-        # Earlier code may have recorded the call.
-        tool = self.functions.get(call["tool"], _missing_tool)
+        tool = self._tool_of(call)
         function = _call_async if inspect.iscoroutinefunction(tool) else _call
 
         is_once = call.get("once", False)
@@ -71,6 +74,10 @@ class Tools:
         assert step.plan
         step.plan.codec = _Encoded(call["step"], function, None)
         return step
+
+    def _tool_of(self, call: Json) -> Tool:
+        # Earlier code may have recorded the call.
+        return self.functions.get(call["tool"], _missing_tool)
 
 
 async def run_code(run: "Run", first: Callable[[], Operation], tools: Tools) -> CodeResult:
@@ -86,13 +93,14 @@ async def run_code(run: "Run", first: Callable[[], Operation], tools: Tools) -> 
 async def _make_calls(run: "Run", calls: list[Json], tools: Tools) -> None:
     """A blocking handler has no tasks, so one branch races all signals and steps."""
     pending: dict[str, Handle] = {}
-    unapproved = {call["signal"]: call for call in calls if "signal" in call}
+    unchecked = {call["check"]: call for call in calls if "check" in call}
+    unapproved = {call["signal"]: call for call in unchecked.values()}
 
     def begin(operation: Operation) -> None:
         pending[operation.name] = Handle(operation.name, run, operation)
 
     for call in calls:
-        begin(arguments.signal(call["signal"], None) if "signal" in call else tools.step(call))
+        begin(tools.check(call) if "check" in call else tools.step(call))
 
     # The core passes each step's result or failure to the code.
     while pending:
@@ -103,7 +111,9 @@ async def _make_calls(run: "Run", calls: list[Json], tools: Tools) -> None:
             continue
 
         del pending[winner.name]
-        if winner.name in unapproved and winner.json():
+        if winner.name in unchecked:
+            begin(arguments.signal(unchecked[winner.name]["signal"], None))
+        elif winner.name in unapproved and winner.json():
             begin(tools.step(unapproved[winner.name]))
 
 
@@ -115,6 +125,10 @@ class _Encoded(ResultCodec):
 
     def decode(self, data: bytes, types: str | None) -> None:
         """Only the core reads the result."""
+
+
+async def _check(tool: Tool, call: Json) -> None:
+    _bound(tool, call)
 
 
 def _call(tool: Tool, call: Json) -> object:

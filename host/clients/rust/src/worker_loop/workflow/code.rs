@@ -18,8 +18,13 @@ use crate::worker_loop::job::Job;
 /// A tool's failure is final for the code, so no later attempt can make up for a short outage.
 const TOOL_RETRIES: u32 = 3;
 
-type Tool<'a> = Box<dyn Fn(Vec<Value>) -> ToolFuture<'a> + Send + Sync + 'a>;
 type ToolFuture<'a> = BoxFuture<'a, Result<Value, JobError>>;
+
+struct Tool<'a> {
+    /// Fails if the arguments do not fit the function.
+    check: fn(Vec<Value>) -> Result<(), JobError>,
+    function: Box<dyn Fn(Vec<Value>) -> ToolFuture<'a> + Send + Sync + 'a>,
+}
 
 /// The code for [`Job::run_code`], with the tools that it may call.
 #[must_use]
@@ -64,13 +69,15 @@ impl<'a> Code<'a> {
         T: Serialize,
         F: Future<Output = Result<T, JobError>> + Send + 'a,
     {
-        let tool = move |arguments| -> ToolFuture<'a> {
+        let call = move |arguments| -> ToolFuture<'a> {
             let called = decode_arguments(arguments).map(&function);
             async move { encode_result(&called?.await?) }.boxed()
         };
+        let check = |arguments| decode_arguments::<A>(arguments).map(drop);
+        let tool = Tool { check, function: Box::new(call) };
 
         let name: String = name.into();
-        if self.tools.insert(name.clone(), Box::new(tool)).is_none() {
+        if self.tools.insert(name.clone(), tool).is_none() {
             self.spec.tools.push(name);
         }
         self
@@ -160,26 +167,29 @@ impl Job {
         tools: &BTreeMap<String, Tool<'_>>,
         options: StepOptions,
     ) -> Result<(), JobError> {
-        if let Some(signal) = &call.signal
-            && !self.signal(signal).await?.json::<bool>()?
-        {
-            return Ok(());
+        // Earlier code may have recorded the call.
+        let gone = || JobError::permanent("the tool no longer exists");
+        let tool = || tools.get(&call.tool).ok_or_else(gone);
+
+        if let Some((step, signal)) = call.check.as_ref().zip(call.signal.as_ref()) {
+            let check = || async { (tool()?.check)(arguments_of(call)?) };
+            let fits = has_succeeded(self.step(step, check).await)?;
+            if !fits || !self.signal(signal).await?.json::<bool>()? {
+                return Ok(());
+            }
         }
 
-        let function = || async {
-            // Earlier code may have recorded the call.
-            let gone = || JobError::permanent("the tool no longer exists");
-            let tool = tools.get(&call.tool).ok_or_else(gone)?;
-            tool(arguments_of(call)?).await
-        };
+        let function = || async { (tool()?.function)(arguments_of(call)?).await };
         let options = if call.once { options.retries(0).once() } else { options };
-
-        // The core passes the step's result or failure to the code.
-        let Err(error) = self.step_with(&call.step, options, function).await else { return Ok(()) };
-        let has_tool_failed =
-            matches!(error.workflow_failure(), Some(WorkflowFailure::Step { .. }));
-        if has_tool_failed { Ok(()) } else { Err(error) }
+        has_succeeded(self.step_with(&call.step, options, function).await).map(drop)
     }
+}
+
+/// The core passes a step's result or failure to the code. Any other error is the handler's.
+fn has_succeeded<T>(outcome: Result<T, JobError>) -> Result<bool, JobError> {
+    let Err(error) = outcome else { return Ok(true) };
+    let has_step_failed = matches!(error.workflow_failure(), Some(WorkflowFailure::Step { .. }));
+    if has_step_failed { Ok(false) } else { Err(error) }
 }
 
 fn arguments_of(call: &ToolCall) -> Result<Vec<Value>, JobError> {

@@ -100,6 +100,11 @@ impl Scheduler {
         is_running.then_some(try_id)
     }
 
+    /// The try of a step whose function is running.
+    pub(in crate::run) fn current_try(&self, id: OperationId) -> Option<TryId> {
+        Some(self.running.get(&id)?.events.as_ref()?.id)
+    }
+
     /// Withdraws the events of a running step, and begins another try.
     pub(in crate::run) fn restart_try(&mut self, id: OperationId) -> Option<TryId> {
         self.events.withdraw(self.running.get_mut(&id)?.events.take());
