@@ -19,9 +19,9 @@ use wasmtime::component::ResourceTable;
 use wasmtime_wasi::filesystem::Descriptor;
 use wasmtime_wasi::{FsPerms, WasiCtxBuilder};
 
-use super::quota::{Quota, SharedQuota};
+use super::quota::{Quota, SharedQuota, TOLERANCE_BYTES};
 use super::store::{Directory, FileError, FileStore, Unpacked, Usage};
-use crate::memory::budget::Reservation;
+use crate::memory::budget::{Reservation, Share};
 
 const TMP_BYTES_DEFAULT: u64 = 64 << 20;
 const TMP_DIR: &str = "tmp";
@@ -44,6 +44,9 @@ pub struct AgentFiles {
     store: Arc<FileStore>,
     mounts: Vec<Mounted>,
     tmp_bytes: u64,
+    /// The instances' parts of the node's budgets.
+    space: Arc<Share>,
+    descriptors: Arc<Share>,
     /// The instances' `/` with only the mount points, for programs that list a path's ancestors.
     root: OnceCell<Directory>,
     /// Scratch directories that their instances have left empty, at most one per concurrent
@@ -63,10 +66,18 @@ impl AgentFiles {
             content: Arc::clone(&unpacked[&mount.digest]),
             is_writable: mount.writable,
         });
+        let mounts: Vec<Mounted> = mounts.collect();
+
+        let tmp_bytes = spec.tmp_bytes.unwrap_or(TMP_BYTES_DEFAULT);
+        let copies = mounts.iter().filter(|it| it.is_writable).map(|it| it.content.usage.bytes);
+        let instance_bytes = tmp_bytes.saturating_add(copies.sum::<u64>() + TOLERANCE_BYTES);
+
         Self {
             store: Arc::clone(store),
-            mounts: mounts.collect(),
-            tmp_bytes: spec.tmp_bytes.unwrap_or(TMP_BYTES_DEFAULT),
+            mounts,
+            tmp_bytes,
+            space: Share::new(usize::try_from(instance_bytes).unwrap_or(usize::MAX)),
+            descriptors: Share::new(OPEN_MAX),
             root: OnceCell::new(),
             untouched: Mutex::default(),
         }
@@ -113,7 +124,7 @@ impl AgentFiles {
             open_max: OPEN_MAX,
             quota: None,
             open: Vec::new(),
-            descriptors: self.store.descriptors(),
+            descriptors: self.store.descriptors(&self.descriptors),
         };
         if !files.descriptors.resize(files.preopen_count()) {
             return Err(FileError::NoDescriptors);
@@ -152,6 +163,7 @@ impl AgentFiles {
 
     fn create_scratch(&self) -> Result<Quota, FileError> {
         let mut dir = self.store.create_directory()?;
+        dir.count_in(&self.space);
         fs::create_dir(dir.path().join(TMP_DIR))?;
 
         let mut usage = Usage::default();
@@ -289,5 +301,36 @@ impl Drop for InstanceFiles {
         if let Some(quota) = self.quota.take().filter(is_reusable) {
             self.agent.untouched.lock().push(quota);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::files::quota::Growth;
+
+    /// Starts an instance that is about to write 900 KiB, which reserves its whole quota.
+    async fn writer(agent: &Arc<AgentFiles>) -> Result<InstanceFiles, FileError> {
+        let files = agent.open(true, Vec::new()).await?;
+        files.quota().expect("a /tmp").lock().charge(Growth::Bytes(900 << 10))?;
+        Ok(files)
+    }
+
+    #[tokio::test]
+    async fn busy_instances_of_one_agent_leave_space_for_another() {
+        let root = tempfile::tempdir().expect("a folder");
+        let store = FileStore::new(root.path().join("files"), 16 << 20);
+        let mut spec = DeploymentSpec::default();
+        spec.tmp_bytes = Some(1 << 20);
+        let agent = || Arc::new(AgentFiles::new(&store, &spec, &BTreeMap::new()));
+
+        let busy = agent();
+        let mut instances = Vec::new();
+        for _instance in 0..13 {
+            instances.push(writer(&busy).await.expect("within seven eighths"));
+        }
+
+        assert!(matches!(writer(&busy).await, Err(FileError::NodeFull)));
+        assert!(writer(&agent()).await.is_ok());
     }
 }

@@ -29,7 +29,7 @@ const HEADROOM_BYTES_MIN: u64 = 256 << 10;
 
 /// Covers the rounding of charges and the directories themselves, so that a file of the stated
 /// size fits.
-const TOLERANCE_BYTES: u64 = 64 << 10;
+pub(super) const TOLERANCE_BYTES: u64 = 64 << 10;
 
 /// An instance shares its quota with its output streams.
 pub(crate) type SharedQuota = Arc<Mutex<Quota>>;

@@ -16,7 +16,7 @@ use rustix::process::{Resource, getrlimit};
 
 use super::archive::{ArchiveError, Tree};
 use super::packages::{self, PackagesError};
-use crate::memory::budget::{MemoryBudget, Reservation};
+use crate::memory::budget::{MemoryBudget, Reservation, Share};
 
 /// The unit in which file systems commonly allocate space.
 pub(super) const BLOCK_BYTES: u64 = 4_096;
@@ -45,7 +45,9 @@ pub enum FileError {
     #[error("an instance may have {0} files and directories open")]
     TooManyOpen(usize),
     /// All agents together have used up their space.
-    #[error("the files of the node's agents exceed `files_mib` under [plugins] in its config file")]
+    #[error(
+        "the node has no space for more files; raise `files_mib` under [plugins] in its config"
+    )]
     NodeFull,
     /// The rest of the disk is kept for the log.
     #[error("the node's disk is nearly full")]
@@ -181,11 +183,13 @@ impl FileStore {
     }
 
     /// Returns an empty reservation of file descriptors.
-    pub(super) fn descriptors(&self) -> Reservation {
-        Reservation::of(self.descriptors.get_or_init(|| {
+    pub(super) fn descriptors(&self, share: &Arc<Share>) -> Reservation {
+        let mut reservation = Reservation::of(self.descriptors.get_or_init(|| {
             let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
             MemoryBudget::new(usize::try_from(limit / DESCRIPTOR_SHARE).unwrap_or(usize::MAX))
-        }))
+        }));
+        reservation.count_in(share);
+        reservation
     }
 }
 
@@ -206,6 +210,10 @@ pub(super) struct Directory {
 impl Directory {
     pub(super) fn path(&self) -> &Path {
         &self.path
+    }
+
+    pub(super) fn count_in(&mut self, share: &Arc<Share>) {
+        self.space.count_in(share);
     }
 
     /// Returns the reserved space beyond `used`. False if the rest is needed by running instances.

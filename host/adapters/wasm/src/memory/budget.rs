@@ -31,26 +31,61 @@ impl MemoryBudget {
     }
 }
 
+/// The part of a budget that one agent's instances hold together. Beyond the needs of one instance,
+/// they leave an eighth of the budget to other agents.
+#[derive(Debug)]
+pub(crate) struct Share {
+    instance_bytes: usize,
+    taken: AtomicUsize,
+}
+
+impl Share {
+    pub(crate) fn new(instance_bytes: usize) -> Arc<Self> {
+        Arc::new(Self { instance_bytes, taken: AtomicUsize::new(0) })
+    }
+
+    /// The most that all agents may hold once this one has taken `more` bytes.
+    fn limit_within(&self, limit: usize, more: usize) -> usize {
+        let total = self.taken.load(Ordering::Relaxed).saturating_add(more);
+        if more > 0 && total > self.instance_bytes { limit - limit / 8 } else { limit }
+    }
+}
+
 /// One instance's part of a budget, released on drop.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     budget: Arc<MemoryBudget>,
+    share: Option<Arc<Share>>,
     bytes: usize,
     pub(crate) was_denied: bool,
 }
 
 impl Reservation {
     pub(crate) fn of(budget: &Arc<MemoryBudget>) -> Self {
-        Self { budget: Arc::clone(budget), bytes: 0, was_denied: false }
+        Self { budget: Arc::clone(budget), share: None, bytes: 0, was_denied: false }
+    }
+
+    pub(crate) fn count_in(&mut self, share: &Arc<Share>) {
+        assert_eq!(self.bytes, 0, "a share counts all bytes of its reservations");
+        self.share = Some(Arc::clone(share));
     }
 
     /// Reserves `more` bytes. Returns false if the budget has too few left.
     pub(crate) fn take(&mut self, more: usize) -> bool {
-        let fits = |taken: usize| taken.checked_add(more).filter(|sum| *sum <= self.budget.limit());
-        let taken = self.budget.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits);
-        self.was_denied |= taken.is_err();
-        self.bytes += if taken.is_ok() { more } else { 0 };
-        taken.is_ok()
+        let limit = self.budget.limit();
+        let limit = self.share.as_ref().map_or(limit, |share| share.limit_within(limit, more));
+
+        let fits = |taken: usize| taken.checked_add(more).filter(|sum| *sum <= limit);
+        if self.budget.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits).is_err() {
+            self.was_denied = true;
+            return false;
+        }
+
+        self.bytes += more;
+        if let Some(share) = &self.share {
+            share.taken.fetch_add(more, Ordering::Relaxed);
+        }
+        true
     }
 
     /// Whether this part of the budget would still be free after `more` bytes.
@@ -69,6 +104,9 @@ impl Reservation {
         let fewer = fewer.min(self.bytes);
         self.bytes -= fewer;
         self.budget.taken.fetch_sub(fewer, Ordering::Relaxed);
+        if let Some(share) = &self.share {
+            share.taken.fetch_sub(fewer, Ordering::Relaxed);
+        }
     }
 }
 
