@@ -12,6 +12,7 @@ mod large_values;
 mod metrics;
 mod submitter;
 mod subscription;
+mod unfinished_tasks;
 mod waiters;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +34,7 @@ use quorate_types::restriction::Restrictions;
 use quorate_types::rotation::{Rotation, SecretId};
 use quorate_types::service::{
     self, BlobAccess, GossipKeys, Keyring, LocalBlob, NodePhase, ReplyFuture, ReplyMemory, Source,
-    Topic,
+    TasksByNamespace, Topic,
 };
 use quorate_types::span::Tracer;
 use quorate_types::view::{CallEvent, CallSpec};
@@ -323,7 +324,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
 
     fn events(&self, after: Option<EventRevision>) -> Box<dyn Source<Result<Event, RequestError>>> {
         match self.remote() {
-            Some(remote) => remote.events(after, None),
+            Some(remote) => remote.events(after, BTreeSet::new()),
             None => Box::new(self.parts.mailbox.events.watch(after)),
         }
     }
@@ -333,9 +334,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         tasks: &BTreeSet<TaskId>,
     ) -> Box<dyn Source<Result<Event, RequestError>>> {
         match self.remote() {
-            Some(remote) => {
-                remote.events(None, tasks.first().copied().filter(|_| tasks.len() == 1))
-            }
+            Some(remote) => remote.events(None, tasks.clone()),
             None => Box::new(self.parts.mailbox.events.watch_tasks(tasks).0),
         }
     }
@@ -347,18 +346,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         Box::pin(session_packs::turn_with_lost_pack(self.parts.blobs.clone(), self.views(), tasks))
     }
 
-    fn unfinished_tasks(
-        &self,
-        tasks: &BTreeSet<TaskId>,
-        is_visible: &dyn Fn(&str) -> bool,
-    ) -> Option<BTreeSet<TaskId>> {
-        if self.parts.groups.is_worker() {
-            return None;
-        }
+    fn holds_tasks(&self) -> bool {
+        !self.parts.groups.is_worker()
+    }
 
-        let views = self.views();
-        let namespace = |id| views.shard_of(id)?.namespace_of_unfinished(id);
-        Some(tasks.iter().copied().filter(|id| namespace(*id).is_some_and(is_visible)).collect())
+    fn unfinished_tasks(&self, tasks: &BTreeSet<TaskId>) -> ReplyFuture<TasksByNamespace> {
+        self.find_unfinished(tasks)
     }
 
     fn cluster_events(

@@ -141,7 +141,6 @@ struct Reader {
     account: Account,
     namespace: Option<String>,
     deadline_ms: u64,
-    has_local_tasks: bool,
     _permit: Arc<OwnedSemaphorePermit>,
 }
 
@@ -153,7 +152,6 @@ impl Reader {
             account: input.account.clone(),
             namespace: input.named_namespace().map(str::to_owned),
             deadline_ms: input.deadline(),
-            has_local_tasks: false,
             _permit: Arc::new(input.api.stream_permit()?),
         })
     }
@@ -173,7 +171,7 @@ impl Reader {
 
     async fn read(&self, id: TaskId) -> ApiResult<TaskView> {
         let read = |consistency| self.api.request(op::task(id, consistency), self.deadline_ms);
-        if self.has_local_tasks
+        if self.api.node.holds_tasks()
             && let Ok((task, _stale)) = read(Consistency::Stale).await
             && task.state.is_final()
         {
@@ -215,7 +213,7 @@ struct Wait {
 
 impl Wait {
     async fn open(
-        mut reader: Reader,
+        reader: Reader,
         ids: BTreeSet<TaskId>,
         until: Instant,
         catch_up: Option<GroupId>,
@@ -227,9 +225,9 @@ impl Wait {
             api.request(Request::ReadBarrier(vec![group]), CATCH_UP_MS).await?;
         }
 
-        let running = api.node.unfinished_tasks(&ids, &|namespace| reader.is_visible(namespace));
-        reader.has_local_tasks = running.is_some();
-        let running = running.unwrap_or_default();
+        let mut unfinished = api.node.unfinished_tasks(&ids).await;
+        unfinished.retain(|namespace, _tasks| reader.is_visible(namespace));
+        let running: BTreeSet<TaskId> = unfinished.into_values().flatten().collect();
 
         Ok(Self {
             share: reader.account.empty_share(),

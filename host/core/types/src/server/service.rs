@@ -70,6 +70,9 @@ pub enum NodePhase {
     Stopping,
 }
 
+/// Tasks under the names of their namespaces.
+pub type TasksByNamespace = BTreeMap<String, Vec<TaskId>>;
+
 /// A boxed future returned by a [`NodeService`].
 pub type ReplyFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -218,14 +221,15 @@ pub trait NodeService: Send + Sync + 'static {
         Box::pin(std::future::ready(None))
     }
 
-    /// Those of the tasks that are unfinished in this node's state, and in a namespace that
-    /// `is_visible`. `None` on a node that holds no tasks.
-    fn unfinished_tasks(
-        &self,
-        _tasks: &BTreeSet<TaskId>,
-        _is_visible: &dyn Fn(&str) -> bool,
-    ) -> Option<BTreeSet<TaskId>> {
-        None
+    /// Whether this node has a replica of the tasks.
+    fn holds_tasks(&self) -> bool {
+        false
+    }
+
+    /// Those of the tasks that are unfinished in this node's state, or else in a server's current
+    /// state. A node that holds no tasks may leave some out.
+    fn unfinished_tasks(&self, _tasks: &BTreeSet<TaskId>) -> ReplyFuture<TasksByNamespace> {
+        Box::pin(std::future::ready(TasksByNamespace::new()))
     }
 
     /// Streams this node's failure events: the retained ones after an id (all of them for `None`),

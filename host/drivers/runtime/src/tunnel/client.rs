@@ -9,7 +9,7 @@ use openraft_rt::{AsyncRuntime, Instant};
 use quorate_types::compaction::Compaction;
 use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
 use quorate_types::kv::{Changes, KvWatch};
-use quorate_types::service::{BlobAccess, BorrowedFuture, Source};
+use quorate_types::service::{BlobAccess, BorrowedFuture, Source, TasksByNamespace};
 use quorate_types::{Event, EventRevision, Network, NodeId, RequestError, SendError, TaskId, cbor};
 
 use super::message::{Message, Open};
@@ -43,15 +43,31 @@ impl<RT: AsyncRuntime, W: Network> Client<RT, W> {
         Self { tunnel, network, runtime: PhantomData }
     }
 
-    pub(crate) fn events(self, after: Option<EventRevision>, task: Option<TaskId>) -> Items<Event> {
+    /// Streams the events of these tasks, or all events if there are none.
+    pub(crate) fn events(
+        self,
+        after: Option<EventRevision>,
+        mut tasks: BTreeSet<TaskId>,
+    ) -> Items<Event> {
         let after = after.map(|after| after.positions().collect());
-        self.stream(Open::Events { after, task }, |message| {
+        let task = if tasks.len() == 1 { tasks.pop_first() } else { None };
+
+        self.stream(Open::Events { after, task, tasks }, |message| {
             if let Message::Events(events) = message {
                 events.into_iter().map(Event::from).collect()
             } else {
                 Vec::new()
             }
         })
+    }
+
+    /// Returns none of the tasks if no server can tell in time.
+    pub(crate) async fn unfinished_tasks(self, tasks: BTreeSet<TaskId>) -> TasksByNamespace {
+        let mut answers = self.stream(Open::Unfinished(tasks), |message| {
+            if let Message::Unfinished(tasks) = message { vec![tasks] } else { Vec::new() }
+        });
+        let answer = RT::timeout(OPEN_TIMEOUT, answers.next()).await;
+        answer.ok().flatten().and_then(Result::ok).unwrap_or_default()
     }
 
     pub(crate) fn kv_watch(self, watch: KvWatch) -> Items<Changes> {

@@ -10,7 +10,7 @@ use quorate_types::council::{
 use quorate_types::kv::{Changes, KvWatch};
 use quorate_types::restriction::Restriction;
 use quorate_types::revision::EventPosition;
-use quorate_types::service::BlobAccess;
+use quorate_types::service::{BlobAccess, TasksByNamespace};
 use quorate_types::{
     AgentId, Event, EventKind, EventRevision, GroupId, Incarnation, NodeId, Payload, PolicyEpoch,
     RequestError, TaskId, TaskState, Token,
@@ -28,11 +28,16 @@ pub(super) fn revision(positions: Positions) -> EventRevision {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Open {
-    /// The events after a position, or from now on: all of them, or those of one task.
+    /// The events after a position, or from now on: all of them, or those of some tasks.
     Events {
         after: Option<Positions>,
         task: Option<TaskId>,
+        /// A server of release 0.1.0 ignores these.
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        tasks: BTreeSet<TaskId>,
     },
+    /// Asks which of these tasks are unfinished now.
+    Unfinished(BTreeSet<TaskId>),
     Keys(KvWatch),
     Backup {
         blobs: bool,
@@ -51,11 +56,11 @@ pub(super) enum Open {
 }
 
 impl Open {
-    /// Checks the stream against a worker's restriction. Events and the namespaces of a question
-    /// about blobs are filtered instead.
+    /// Checks the stream against a worker's restriction. Events, tasks and the namespaces of a
+    /// question about blobs are filtered instead.
     pub(super) fn check(&self, restriction: &Restriction) -> Result<(), String> {
         match self {
-            Self::Events { .. } | Self::Blobs { .. } => Ok(()),
+            Self::Events { .. } | Self::Unfinished(_) | Self::Blobs { .. } => Ok(()),
             Self::Keys(watch) => restriction.permits_namespace(&watch.namespace),
             Self::Backup { .. } => Err("a backup needs the role admin".to_owned()),
             Self::Compact => Err("a compaction needs the role admin".to_owned()),
@@ -87,6 +92,7 @@ pub(super) enum Message {
     Chunk(Bytes),
     Council(WireReply),
     Compacted(Compaction),
+    Unfinished(TasksByNamespace),
     /// The last message.
     End(Option<RequestError>),
 }

@@ -1,5 +1,6 @@
 //! The server's end of a stream: one task, which reads a local source when the worker pulls.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,9 +12,9 @@ use quorate_types::compaction::Compaction;
 use quorate_types::council::CouncilReply;
 use quorate_types::kv::Changes;
 use quorate_types::restriction::Restriction;
-use quorate_types::service::{ReplyFuture, Source};
+use quorate_types::service::{ReplyFuture, Source, TasksByNamespace};
 use quorate_types::{
-    Event, EventKind, Network, NodeId, NodeService, RequestError, SendError, TaskId, cbor,
+    Event, EventKind, Network, NodeId, NodeService, Request, RequestError, SendError, TaskId, cbor,
 };
 
 use super::message::{Message, Open, WireEvent, revision};
@@ -26,20 +27,23 @@ const PART_BYTES: usize = 256 << 10;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The network does not signal free capacity, so a full lane is polled.
 const FULL_PAUSE: Duration = Duration::from_millis(5);
+/// The time to catch up with the leaders, which is less than a worker waits for an answer.
+const CATCH_UP_MS: u64 = 3_000;
 
 type Items<T> = Box<dyn Source<Result<T, RequestError>>>;
 
 /// The events that a stream carries.
 struct Selection {
-    task: Option<TaskId>,
+    /// Empty for all events.
+    tasks: BTreeSet<TaskId>,
     restriction: Option<Arc<Restriction>>,
 }
 
 impl Selection {
     /// Events that are not about a task show only what a worker has in its copy of the state.
     fn includes(&self, event: &EventKind) -> bool {
-        let EventKind::Task { task, namespace, .. } = event else { return self.task.is_none() };
-        self.task.is_none_or(|only| only == *task)
+        let EventKind::Task { task, namespace, .. } = event else { return self.tasks.is_empty() };
+        (self.tasks.is_empty() || self.tasks.contains(task))
             && self.restriction.as_ref().is_none_or(|restriction| restriction.allows(namespace))
     }
 }
@@ -51,6 +55,7 @@ enum Producer {
     Council(ReplyFuture<Result<CouncilReply, RequestError>>),
     Compact(ReplyFuture<Result<Compaction, RequestError>>),
     Blobs(ReplyFuture<Result<(), RequestError>>),
+    Unfinished(ReplyFuture<Result<TasksByNamespace, RequestError>>),
     /// Only the end of the stream is left.
     Ended(Option<RequestError>),
 }
@@ -66,20 +71,27 @@ impl Producer {
     fn open(
         open: Open,
         restriction: Option<Arc<Restriction>>,
-        service: &dyn NodeService,
+        service: &Arc<dyn NodeService>,
         events: &EventLog,
     ) -> (Self, Option<Message>) {
         match open {
-            Open::Events { after: None, task: Some(task) } => {
-                let (watch, position) = events.watch_tasks(&[task].into());
+            Open::Events { after, task, mut tasks } => {
+                tasks.extend(task);
+                let (watch, position): (Items<Event>, _) = if after.is_none() && !tasks.is_empty() {
+                    let (watch, position) = events.watch_tasks(&tasks);
+                    (Box::new(watch), position)
+                } else {
+                    let watch = events.watch(after.map(revision));
+                    let position = watch.position().clone();
+                    (Box::new(watch), position)
+                };
+
                 let start = Message::Opened(position.positions().collect());
-                let selection = Selection { task: Some(task), restriction };
-                (Self::Events(Box::new(watch), selection), Some(start))
+                (Self::Events(watch, Selection { tasks, restriction }), Some(start))
             }
-            Open::Events { after, task } => {
-                let watch = events.watch(after.map(revision));
-                let start = Message::Opened(watch.position().positions().collect());
-                (Self::Events(Box::new(watch), Selection { task, restriction }), Some(start))
+            Open::Unfinished(tasks) => {
+                let answer = unfinished_tasks(Arc::clone(service), tasks, restriction);
+                (Self::Unfinished(Box::pin(answer)), None)
             }
             Open::Keys(watch) => {
                 let mut source = service.kv_watch(watch);
@@ -106,6 +118,7 @@ impl Producer {
             Self::Ended(error) => return Message::End(error.take()),
             Self::Blobs(reply) => (Message::End(reply.await.err()), None),
             Self::Compact(reply) => (message(Some(reply.await), Message::Compacted), None),
+            Self::Unfinished(reply) => (message(Some(reply.await), Message::Unfinished), None),
             Self::Council(reply) => {
                 (message(Some(reply.await), |reply| Message::Council(reply.into())), None)
             }
@@ -117,6 +130,22 @@ impl Producer {
         *self = Self::Ended(end);
         message
     }
+}
+
+async fn unfinished_tasks(
+    service: Arc<dyn NodeService>,
+    tasks: BTreeSet<TaskId>,
+    restriction: Option<Arc<Restriction>>,
+) -> Result<TasksByNamespace, RequestError> {
+    // The worker may watch these tasks at a server that is further ahead, and would miss an end.
+    let layout = service.layout();
+    let groups: BTreeSet<_> = tasks.iter().filter_map(|id| layout.group_of_task(*id)).collect();
+    service.request(Request::ReadBarrier(groups.into_iter().collect()), CATCH_UP_MS).await?;
+
+    let mut unfinished = service.unfinished_tasks(&tasks).await;
+    unfinished
+        .retain(|namespace, _tasks| restriction.as_ref().is_none_or(|it| it.allows(namespace)));
+    Ok(unfinished)
 }
 
 /// Waits for an event, and adds those that are ready. Also returns the stream's end, if it came.
@@ -162,7 +191,7 @@ pub(crate) async fn serve<RT: AsyncRuntime, W: Network>(
             |it: &Restriction| open.check(it).err().map(|reason| denial(worker, it, &reason));
         let (producer, first) = match restriction.as_deref().and_then(check) {
             Some(error) => (Producer::Ended(Some(error)), None),
-            None => Producer::open(open, restriction, &*service, &events),
+            None => Producer::open(open, restriction, &service, &events),
         };
         let mut sender = Sender { network: network.clone(), worker, id, pulls, last: None };
         let tunnel = tunnel.clone();

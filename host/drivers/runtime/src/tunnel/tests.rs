@@ -1,13 +1,13 @@
 //! Streams between one worker and two servers, over a network that can lose frames.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
 use quorate_sim_runtime::SimRuntime;
 use quorate_types::council::{CouncilReply, CouncilRequest, Decided, Proposal, no_council};
 use quorate_types::kv::{Changes, KvWatch, Revision, Value, WatchTarget};
-use quorate_types::service::{BorrowedFuture, ReplyFuture, Source};
+use quorate_types::service::{BorrowedFuture, ReplyFuture, Source, TasksByNamespace};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
     Digest, Event, EventKind, EventRevision, GroupId, Index, NodeService, Payload, Reply, Request,
@@ -67,8 +67,16 @@ impl NodeService for Server {
         Box::new(Scripted((0..3).map(|byte| Bytes::from(vec![byte; CHUNK_BYTES])).collect(), true))
     }
 
-    fn request(&self, _request: Request, _ms: u64) -> ReplyFuture<Result<Reply, RequestError>> {
-        unreachable!()
+    /// Only the first server can catch up.
+    fn request(&self, request: Request, _ms: u64) -> ReplyFuture<Result<Reply, RequestError>> {
+        assert!(matches!(request, Request::ReadBarrier(_)));
+        let no_quorum = RequestError::Unavailable("no quorum".to_owned());
+        Box::pin(std::future::ready((self.0 == SERVERS[0]).then_some(Reply::Done).ok_or(no_quorum)))
+    }
+
+    fn unfinished_tasks(&self, tasks: &BTreeSet<TaskId>) -> ReplyFuture<TasksByNamespace> {
+        let unfinished = [("default".to_owned(), tasks.iter().copied().collect())];
+        Box::pin(std::future::ready(unfinished.into()))
     }
 
     fn call(&self, _call: CallSpec) -> Items<CallEvent> {
@@ -208,10 +216,12 @@ async fn item<T>(source: &mut Items<T>) -> T {
 fn events_survive_lost_frames_and_a_lost_server_without_gap_or_repeat() {
     run(async |nodes| {
         nodes.append(1);
-        let (mut all, mut one) =
-            (nodes.client().events(None, None), nodes.client().events(None, Some(TaskId(5))));
-        all.opened().await;
-        one.opened().await;
+        let mut all = nodes.client().events(None, BTreeSet::new());
+        let mut one = nodes.client().events(None, [TaskId(5)].into());
+        let mut some = nodes.client().events(None, [TaskId(4), TaskId(9)].into());
+        for watch in [&mut all, &mut one, &mut some] {
+            watch.opened().await;
+        }
         nodes.links.lock().loss = Some(3);
         for index in 2..12 {
             let kind = nodes.append(index);
@@ -221,6 +231,20 @@ fn events_survive_lost_frames_and_a_lost_server_without_gap_or_repeat() {
             assert_eq!(item(&mut all).await.kind, kind);
         }
         assert_eq!(item(&mut one).await.kind, completed(TaskId(5)));
+        assert_eq!(item(&mut some).await.kind, completed(TaskId(4)));
+        assert_eq!(item(&mut some).await.kind, completed(TaskId(9)));
+    });
+}
+
+#[test]
+fn only_a_server_that_has_caught_up_names_unfinished_tasks() {
+    run(async |nodes| {
+        let tasks = [TaskId(4), TaskId(9)];
+        let ask = || nodes.client().unfinished_tasks(tasks.into());
+        assert_eq!(ask().await["default"], tasks);
+
+        nodes.worker.follow(Some(SERVERS[1]));
+        assert!(ask().await.is_empty());
     });
 }
 
@@ -276,7 +300,9 @@ fn council_request_finds_the_server_that_has_a_council() {
 fn frames_match_frozen_samples() {
     let (id, positions) = (1000, vec![(GroupId(2), (Index(60), 1))]);
     let opens = variants!(Open;
-        "events" => Events { after: Some(positions.clone()), task: Some(TaskId(5)) },
+        "events" => Events { after: Some(positions.clone()), task: Some(TaskId(5)), tasks: BTreeSet::new() },
+        "task-events" => Events { after: None, task: None, tasks: [TaskId(5)].into() },
+        "unfinished" => Unfinished([TaskId(5)].into()),
         "keys" => Keys(key_watch()),
         "backup" => Backup { blobs: true },
         "compact" => Compact,
@@ -305,6 +331,7 @@ fn frames_match_frozen_samples() {
         "events" => Events(vec![event.into()]),
         "changes" => Changes(Changes::default()),
         "chunk" => Chunk("data".into()),
+        "unfinished" => Unfinished([("shop".to_owned(), vec![TaskId(5)])].into()),
         "compacted" => Compacted(quorate_types::compaction::Compaction::default()),
         "council" => Council(WireReply::Decided((7, 0, proposal()))),
         "end" => End(Some(RequestError::Unavailable("why".to_owned()))),
@@ -332,7 +359,9 @@ fn restricted_worker_loses_its_foreign_watch_and_gets_no_backup() {
             nodes.client().council(SERVERS.to_vec(), CouncilRequest::Decide(proposal()), 5_000);
         assert!(matches!(proposed.await, Err(RequestError::Denied(_))));
 
-        let mut events = nodes.client().events(None, None);
+        assert!(nodes.client().unfinished_tasks([TaskId(4)].into()).await.is_empty());
+
+        let mut events = nodes.client().events(None, BTreeSet::new());
         events.opened().await;
         nodes.append(1);
         assert!(SimRuntime::timeout(Duration::from_secs(5), events.next()).await.is_err());
