@@ -45,6 +45,12 @@ class Sharing(NodeTest):
     def test_a_step_that_holds_a_lock_ends_before_another_needs_it(self):
         self.assertEqual(list(map(self.json_of, self.together(*["locking"] * 3))), [True] * 3)
 
+    def test_a_handler_that_would_bury_the_holder_of_its_lock_is_told_so(self):
+        for kind in ("Lock", "RLock", "Semaphore"):
+            error, is_free_afterwards = self.json_of(self.start("contending", kind))
+            self.assertIn("a lock that a waiting plain step or thread holds", error)
+            self.assertTrue(is_free_afterwards)
+
     def test_a_slow_step_does_not_time_out_another(self):
         self.assertEqual(list(map(self.json_of, self.together("timed", "slow"))), [True, True])
 

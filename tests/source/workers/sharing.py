@@ -74,6 +74,31 @@ async def locking(job: Job) -> object:
 
 
 @worker.task
+async def contending(job: Job) -> object:
+    """Blocks its loop on a lock that its own step holds during a request."""
+    wanted = getattr(threading, job.text)()
+    is_held = asyncio.Event()
+
+    def hold() -> None:
+        with wanted:
+            is_held.set()
+            fetch(f"contending-{job.id}/2")
+
+    async def contend() -> str:
+        await is_held.wait()
+        try:
+            with wanted:
+                return "acquired"
+        except RuntimeError as error:
+            return str(error)
+        finally:
+            await fetch_async(f"contending-{job.id}/2")
+
+    _none, outcome = await asyncio.gather(job.step("hold", hold), contend())
+    return [outcome, wanted.acquire(blocking=False)]
+
+
+@worker.task
 async def timed(job: Job) -> object:
     await meet(job)
     return await job.step("brief", time.sleep, 0.2, timeout=2) is None

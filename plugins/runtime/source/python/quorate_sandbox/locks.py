@@ -22,9 +22,12 @@ class Lock:
                 return False
             if is_signal:
                 self._disown()
+
             deadline = deadline_in(None if timeout < 0 else timeout)
-            if not scheduler.wait(Wait(Awaited.LOCK, lambda: not self._is_held, deadline)):
-                return False
+            wait = Wait(Awaited.LOCK, lambda: not self._is_held, deadline)
+            with scheduler.awaiting_release([self._holder], deadline):
+                if not scheduler.wait(wait):
+                    return False
 
         self._is_held = True
         if not is_signal:

@@ -24,7 +24,8 @@ import contextvars
 import math
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 from .loops import Loop, SharedLoop, outside_running_loop
@@ -71,6 +72,11 @@ _PAUSE = 0.25
 _PAUSE_IF_CONTENDED = 10.0
 
 _ADVICE = "The sandbox runs threads one after another; use asyncio for work that has to overlap"
+_HOLDER_IS_BURIED = (
+    "async code is blocking on a lock that a waiting plain step or thread holds. The sandbox has "
+    "one thread, so the holder cannot go on until this wait ends; take the lock in a plain `def` "
+    "step, or in `asyncio.to_thread`"
+)
 
 
 class Scheduler:
@@ -136,6 +142,23 @@ class Scheduler:
         finally:
             del self._waits[depth:]
             self.current = wait.thread
+
+    @contextmanager
+    def awaiting_release(
+        self, holders: Sequence[ThreadState | None], deadline: float
+    ) -> Iterator[None]:
+        """Surrounds a wait for a lock. Raises if the handlers' loop would bury the lock's holder."""
+        is_loop = self.current is self.main_thread
+        buried = [one for one in self._waits if is_loop and one.thread in holders]
+        if buried and deadline == math.inf:
+            raise Deadlock(_HOLDER_IS_BURIED)
+
+        yield
+
+        # A real thread might have released the lock in time.
+        now = time.monotonic()
+        if now >= deadline and any(one.could_end(now) for one in buried):
+            raise Deadlock(_HOLDER_IS_BURIED)
 
     def await_briefly(self, pollables: list[Any], deadline: float) -> bool:
         """Waits for a connection without running anything else, which costs far less than `wait`.

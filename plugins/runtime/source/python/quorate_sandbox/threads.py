@@ -87,7 +87,10 @@ def _count_permits() -> None:
     def acquire_counted(
         semaphore: Any, blocking: bool = True, timeout: float | None = None
     ) -> bool:
-        is_acquired = acquire(semaphore, blocking, timeout)
+        awaited = holders.get(semaphore, []) if blocking and not semaphore._value else []
+        with scheduler.awaiting_release(awaited, deadline_in(timeout)):
+            is_acquired = acquire(semaphore, blocking, timeout)
+
         if is_acquired and scheduler.current.role is not Role.LOOP:
             scheduler.current.locks += 1
             holders.setdefault(semaphore, []).append(scheduler.current)
