@@ -133,13 +133,17 @@ class Dependencies(ScriptTest):
         self.assertEqual(self.versions({"pyproject.toml": settings}), "['qt-owl 2']")
 
     def test_the_lock_decides(self):
-        write(self.folder, {"pyproject.toml": pyproject("shop", "qt-owl")})
+        self.publish("qt-fox", "1")
+        settings = pyproject("shop", "qt-owl", "qt-fox; python_version < '3.12'")
+        settings += "[project.optional-dependencies]\nforest = ['qt-fox']\n"
+        write(self.folder, {"pyproject.toml": settings})
         self.uv("lock")
         self.publish("qt-owl", "4")
         self.assertEqual(self.versions({}), "['qt-owl 3']")
 
-        stderr = self.refusal(START + END, {"pyproject.toml": pyproject("shop", "qt-owl>3")})
-        self.assertRegex(stderr, "uv.lock does not match .*run `uv lock`")
+        for changed in (["qt-owl>3"], [], ["qt-owl", "qt-fox"]):
+            stderr = self.refusal(START + END, {"pyproject.toml": pyproject("shop", *changed)})
+            self.assertRegex(stderr, "uv.lock does not match .*run `uv lock`")
 
     def test_the_lock_of_poetry_decides(self):
         lock = "[[package]]\nname = 'qt-owl'\nversion = '1'\n"
@@ -166,6 +170,11 @@ class Dependencies(ScriptTest):
         self.assertEqual(self.value_of("shop.NAME", code="import shop"), "second")
         self.assertEqual(self.shipped, {"worker.py", "shop/__init__.py"})
         self.assertEqual(set(files_in(root / "members/shared")), {"pyproject.toml", "qt_shared.py"})
+
+        write(
+            root, {"members/shared/pyproject.toml": pyproject("qt-shared", "qt-owl") + SETUPTOOLS}
+        )
+        self.assertIn("does not match", self.refusal(START + END))
 
     def test_local_and_source_packages_are_built(self):
         with tarfile.open(self.index / "qt_fox-1.tar.gz", "w:gz") as archive:

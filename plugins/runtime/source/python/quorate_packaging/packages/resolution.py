@@ -19,7 +19,7 @@ from ..cache import digests, filled, key_of, tool
 from ..problems import Problem, notice
 from ..request import Request
 from . import library
-from .projects import OTHER_LOCKS, UV_LOCK, Project, read_toml, text_of
+from .projects import OTHER_LOCKS, PYPROJECT, UV_LOCK, Project, read_toml, text_of
 from .releases import Json, Release, normalized
 from .uv import Failed, Uv
 
@@ -107,8 +107,8 @@ class _Resolver:
         name = normalized(declared.get("name", ""))
         packages = lock.get("package", [])
         own: Json = next((it for it in packages if it["name"] == name), {})
-        if not own or self._differs(declared, own):
-            raise Problem(f"{lock_file} does not match {self._project.manifest}; run `uv lock`")
+        if stale := self._stale_manifest(packages) if own else self._project.manifest:
+            raise Problem(f"{lock_file} does not match {stale}; run `uv lock`")
 
         # The sandbox has the library's transport built in.
         users = {it["name"] for it in packages if library.TRANSPORT in _dependencies(it)}
@@ -117,24 +117,35 @@ class _Resolver:
         direct = {it["name"] for it in own.get("dependencies", [])}
         return self._uv.run("export", *options, *_PYLOCK), direct
 
-    def _differs(self, declared: Json, locked: Json) -> bool:
+    def _stale_manifest(self, packages: list[Json]) -> Path | None:
         """`uv lock --check` would need the project's own version of Python, and often its indexes."""
-        recorded = locked.get("metadata", {}).get("requires-dist", [])
+        for package in packages:
+            source = package.get("source", {})
+            for kind in source.keys() & {"directory", "editable", "virtual"}:
+                manifest: Path = self._project.workspace / source[kind] / PYPROJECT
+                if self._differs(manifest, package):
+                    return manifest
+        return None
 
-        def fits(wanted: Any, one: Json) -> bool:
-            # The lock has no versions for a package with a source of its own.
-            has_source = one.keys() & {"directory", "editable", "git", "path", "url", "virtual"}
-            has_versions = has_source or wanted.specifier == one.get("specifier", "")
-            has_extras = set(map(normalized, wanted.extras)) == set(one.get("extras", []))
-            return bool(one["name"] == normalized(wanted.name) and has_versions and has_extras)
+    def _differs(self, manifest: Path, locked: Json) -> bool:
+        """Compares the dependencies that apply in the sandbox, because uv rewrites markers."""
+        declared = read_toml(manifest).get("project")
+        if not declared or "dependencies" in declared.get("dynamic", []):
+            return False
 
         try:
-            wanted = list(
-                map(self._packaging.requirements.Requirement, declared.get("dependencies", []))
-            )
+            parse = self._packaging.requirements.Requirement
+            wanted = [parse(line) for line in declared.get("dependencies", [])]
         except ValueError as error:
-            raise Problem(f"{self._project.manifest} has an invalid dependency: {error}") from None
-        return not all(any(fits(one, it) for it in recorded) for one in wanted)
+            raise Problem(f"{manifest} has an invalid dependency: {error}") from None
+        wanted = [one for one in wanted if self._holds(one.marker)]
+
+        recorded = locked.get("metadata", {}).get("requires-dist", [])
+        recorded = [one for one in recorded if self._holds(one.get("marker"))]
+
+        is_added = any(not any(_fits(one, it) for it in recorded) for one in wanted)
+        is_removed = any(not any(_fits(one, it) for one in wanted) for it in recorded)
+        return is_added or is_removed
 
     def _compile(self) -> tuple[str, set[str]]:
         with tempfile.TemporaryDirectory() as folder:
@@ -182,6 +193,14 @@ class _Resolver:
 def _dependencies(package: Json) -> set[str]:
     groups = [package.get("dependencies", []), *package.get("optional-dependencies", {}).values()]
     return {one["name"] for group in groups for one in group}
+
+
+def _fits(requirement: Any, locked: Json) -> bool:
+    # The lock has no versions for a package with a source of its own.
+    has_source = locked.keys() & {"directory", "editable", "git", "path", "url", "virtual"}
+    has_versions = has_source or requirement.specifier == locked.get("specifier", "")
+    has_extras = set(map(normalized, requirement.extras)) == set(locked.get("extras", []))
+    return bool(locked["name"] == normalized(requirement.name) and has_versions and has_extras)
 
 
 def _portable(entry: Json, base: Path) -> Json:
