@@ -45,6 +45,17 @@ export function localZone({ see, sample }) {
   );
 }
 
+export function zoneInText({ see }) {
+  const { TZ } = process.env;
+  const times = ["1950-01-15", "1969-01-15", "1995-07-01", "2026-03-01", "2026-07-01", "2050-07-01"];
+
+  for (const zone of ["Africa/Casablanca", "Africa/Cairo", "America/Cancun", "Europe/Dublin"]) {
+    process.env.TZ = zone;
+    see(() => times.map((time) => new Date(time).toTimeString()));
+  }
+  process.env.TZ = TZ;
+}
+
 export function numbers({ see, sample }) {
   const styles = [
     {},

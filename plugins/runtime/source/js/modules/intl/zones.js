@@ -17,6 +17,17 @@ function inEquivalentYear(time, until) {
   return time - Date.UTC(year) + Date.UTC(equivalent);
 }
 
+// V8 names a time that 31 bits of seconds cannot hold after one with the same calendar, from 2008 to 2035.
+function withinUnixTime(time) {
+  if (time >= 0 && time < 2 ** 31 * 1000) return time;
+
+  const year = 2000 + (new Date(time).getUTCFullYear() % 400);
+  const isLeap = new Date(Date.UTC(year, 1, 29)).getUTCMonth() === 1;
+  // 12 years move a calendar by one weekday. 2012 and 2023 begin on a Sunday.
+  const weekday = new Date(Date.UTC(year)).getUTCDay();
+  return new Date(time).setUTCFullYear(2008 + (((isLeap ? 4 : 15) + 12 * weekday) % 28));
+}
+
 class Zone {
   #data;
 
@@ -38,7 +49,7 @@ class Zone {
     return local - (isOnlyAfter ? after : before);
   }
 
-  /** `key` is that of a locale, and `style` a value of the option `timeZoneName`. */
+  /** `key` is that of a locale, and `style` is `inText` or a value of the option `timeZoneName`. */
   nameAt(time, key, style) {
     const { zones, offsets } = readData(`${key}/zones`);
     const name = zones[this.name][style]?.[this.#kindAt(time)] ?? offsets[this.offsetAt(time)]?.[style];
@@ -46,17 +57,9 @@ class Zone {
     return name;
   }
 
-  /** The name in a date's `toString`. Whatever the time, V8 chooses between the zone's two present names. */
-  longNameAt(given) {
-    const thisYear = new Date().getUTCFullYear();
-    const time = given >= 0 ? given : new Date(given).setUTCFullYear(thisYear);
-    const seasonsOf = (year) => [Date.UTC(year, 0), Date.UTC(year, 6)].sort((one, other) => this.offsetAt(one) - this.offsetAt(other));
-
-    const [winter] = seasonsOf(new Date(time).getUTCFullYear());
-    const isSummer = this.offsetAt(time) > this.offsetAt(winter);
-    const present = seasonsOf(thisYear);
-    const hasSummer = this.offsetAt(present[0]) !== this.offsetAt(present[1]);
-    return this.nameAt(isSummer && !hasSummer ? time : present[Number(isSummer)], resolveLocale("DateTimeFormat").key, "long");
+  /** The name in a date's `toString`. */
+  longNameAt(time) {
+    return this.nameAt(withinUnixTime(time), resolveLocale("DateTimeFormat").key, "inText");
   }
 
   #kindAt(given) {

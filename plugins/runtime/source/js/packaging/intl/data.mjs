@@ -88,7 +88,10 @@ async function extract(tasks, digest, ...args) {
     for (const [at, task] of takeEach(queue)) {
       folders[at] = await cached("intl", digestOf(digest, task), (staging) => {
         if (task === "zones") console.error("collecting the data of time zones and locales (first use only)");
-        return runScript([path.join(INTERPRETER, "packaging/intl/extract.mjs"), staging, task, ...args]);
+
+        // A date's `toString` names its zone in the process's locale.
+        const env = { ...process.env, LC_ALL: task === "zones" ? "en" : task };
+        return runScript([path.join(INTERPRETER, "packaging/intl/extract.mjs"), staging, task, ...args], { env });
       });
     }
   }

@@ -13,6 +13,7 @@ const STEP = 6 * DAY;
 // The zones that follow Ramadan have been listed until 2087. 28 more years have every kind of year.
 const STEADY_SINCE = Date.UTC(2040, 0);
 const LAST = Date.UTC(2130, 0);
+const UNIX_END = 2 ** 31 * 1000;
 const QUARTER_HOUR = 900_000;
 
 /** Maps each name of a zone, in lower case, to the one that Node.js prefers. */
@@ -54,6 +55,12 @@ function offsetAt(time) {
   return Date.UTC(date.getFullYear(), date.getMonth(), date.getDate(), date.getHours(), date.getMinutes(), date.getSeconds()) - time;
 }
 
+// The name that `toString` gives, for the process's zone and locale. V8 has only two for each zone.
+function nameInText(time) {
+  date.setTime(time);
+  return /\((.*)\)$/.exec(date.toTimeString())[1];
+}
+
 function offsetChanges() {
   const changes = [];
   let time = FIRST;
@@ -74,14 +81,18 @@ function offsetChanges() {
 
 export function zoneOf(name) {
   process.env.TZ = name;
-  const nameAt = namer("en", name, "long");
+  const longNameAt = namer("en", name, "long");
+  const nameAt = (time) => (time >= 0 && time < UNIX_END ? `${longNameAt(time)} ${nameInText(time)}` : longNameAt(time));
   const changes = offsetChanges();
 
   // A zone can also change its name alone. ICU's names begin in 1970.
-  const bounds = [...new Set([FIRST, 0, ...changes, LAST])].sort((one, other) => one - other);
+  const bounds = [...new Set([FIRST, 0, UNIX_END, ...changes, LAST])].sort((one, other) => one - other);
   for (let at = bounds.indexOf(0); at < bounds.length - 1; at++) {
-    const last = bounds[at + 1] - 1000;
-    if (nameAt(bounds[at]) !== nameAt(last)) bounds.splice(at + 1, 0, findChange(nameAt, bounds[at], last));
+    const first = nameAt(bounds[at]);
+    // A name can return within one period, as in Indiana.
+    const middle = Math.floor((bounds[at] + bounds[at + 1]) / 2000) * 1000;
+    const other = [middle, bounds[at + 1] - 1000].find((time) => nameAt(time) !== first);
+    if (other !== undefined) bounds.splice(at + 1, 0, findChange(nameAt, bounds[at], other));
   }
 
   const kinds = new Map();
@@ -93,12 +104,13 @@ export function zoneOf(name) {
   return { starts: bounds.slice(1, -1), periods, kinds: Array.from(kinds.values(), ({ offset, sample }) => ({ offset, sample })), until: LAST };
 }
 
-/** For each zone, the `short` and the `long` name of each kind. For the usual offsets, their two names. */
+/** For each zone, three names of each kind. For the usual offsets, their two names. `locale` must be the process's. */
 export function zoneNamesOf(locale, zones) {
   const names = { zones: {}, offsets: {} };
   for (const [name, { kinds }] of zones) {
     const namesIn = (style) => kinds.map(({ sample }) => sample).map(namer(locale, name, style));
-    names.zones[name] = { short: namesIn("short"), long: namesIn("long") };
+    process.env.TZ = name;
+    names.zones[name] = { short: namesIn("short"), long: namesIn("long"), inText: kinds.map(({ sample }) => nameInText(sample)) };
 
     for (const { offset, sample } of kinds.filter((kind) => kind.offset % QUARTER_HOUR === 0)) {
       names.offsets[offset] ??= { shortOffset: namer(locale, name, "shortOffset")(sample), longOffset: namer(locale, name, "longOffset")(sample) };
