@@ -10,7 +10,7 @@ from ..mock_runner import MockRunner, calls
 from ..runs import OUTAGE, Run, assert_idle, fail, skip_time
 from ..table import NO_PROCESS, case
 from ..trial import Job, Trial
-from .once import SHORT_LEASE, await_doubt
+from .once import await_doubt
 
 DONE = {"value": 7}
 
@@ -188,13 +188,13 @@ def large_values_pass_as_blobs_up_to_the_limit(t: Trial) -> None:
 def killed_worker_repeats_no_recorded_call_or_verdict(t: Trial) -> None:
     runner = MockRunner(t, calls((0, "price", "a"), (1, "price", "b")), DONE)
     worker = t.worker()
-    run = Run.submit(t, "plan", **SHORT_LEASE)
+    run = Run.submit(t, "plan")
     running_tools(t, run, "price-a", "price-b")[0].finish()
     run.await_entry("plan/0/price")
 
     worker.signal(SIGKILL)
     runner.script[0] = calls((0, "price", "another"))
-    t.worker()
+    t.worker(name=worker.name)
 
     run.finish_steps("price-b")
     expect(result_of(run)[0], 7)

@@ -7,9 +7,6 @@ from ..runs import Run, assert_idle, deploy, fail
 from ..table import NO_PROCESS, case
 from ..trial import Job, Trial
 
-# A killed worker loses such a lease soon.
-SHORT_LEASE = {"timeouts": {"heartbeat_ms": 3000}}
-
 
 def paying(t: Trial) -> tuple[Run, Job]:
     run = Run.submit(t, "transfer")
