@@ -128,8 +128,8 @@ def only_true_approves_and_other_tools_go_on(t: Trial) -> None:
 
 @case()
 def nobody_is_asked_to_approve_arguments_that_do_not_fit(t: Trial) -> None:
-    misfit = {"call": 0, "tool": "refund", "arguments": ["a"], "keywords": {"twice": True}}
-    run, runner = start(t, {"calls": [misfit]}, DONE)
+    call = {"call": 0, "tool": "refund", "arguments": ["a"], "keywords": {"twice": True}}
+    run, runner = start(t, {"calls": [call]}, DONE)
 
     expect(result_of(run)[0], 7)
     [refusal] = runner.outcomes()

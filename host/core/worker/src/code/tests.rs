@@ -173,8 +173,8 @@ fn check_approves_nothing_and_its_failure_ends_the_call() {
     trial.run.on_step(check, Ok(b"true"));
     assert!(!trial.run.is_approved("plan/0/refund") && !trial.run.is_round_over());
 
-    let misfit = Failure::permanent("the arguments do not fit").of_step(check.to_owned());
-    trial.run.on_step(check, Err(&misfit));
+    let refusal = Failure::permanent("the arguments do not fit").of_step(check.to_owned());
+    trial.run.on_step(check, Err(&refusal));
     assert_eq!(trial.last_result()["error"], "the arguments do not fit");
 }
 
