@@ -30,6 +30,8 @@ impl Shard {
     pub(crate) fn advance(&mut self, now: Time) {
         self.queues.advance(now);
         self.fairness.advance(now);
+        // A leader that has restored a snapshot proposes no sweeps for a follower's rescan.
+        self.fairness.continue_rescan(now);
     }
 
     pub(crate) fn apply(
