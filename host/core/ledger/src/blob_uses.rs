@@ -32,8 +32,10 @@ pub enum UseKind {
     State,
     /// The blob is a pack of sessions.
     SessionPack,
-    /// The blob's content is no value: it is a pack, a plugin, a mount or an input's attachment.
+    /// The blob's content is no value: it is a pack, a layer or an input's attachment.
     Opaque,
+    /// The blob is a component or a mount. If it is a worker's manifest, it refers to its layers.
+    Plugin,
     /// An output mentions the blob. Programs pass digests on, so there may have been no upload.
     MaybeCopied,
 }
@@ -44,7 +46,7 @@ impl UseKind {
         match self {
             Self::Input => Some(Self::Opaque),
             Self::Output | Self::State => Some(Self::MaybeCopied),
-            Self::SessionPack | Self::Opaque | Self::MaybeCopied => None,
+            Self::SessionPack | Self::Opaque | Self::Plugin | Self::MaybeCopied => None,
         }
     }
 }

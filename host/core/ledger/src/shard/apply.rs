@@ -23,7 +23,7 @@ impl Shard {
 
     /// Notes the references of a system command, which has no list of uses of its own.
     pub(crate) fn note_plugin_uses(&mut self, blobs: Vec<Digest>) {
-        self.blobs.uses.note_each(blobs.into_iter(), UseKind::Opaque);
+        self.blobs.uses.note_each(blobs.into_iter(), UseKind::Plugin);
     }
 
     /// Advances ledger time, which wakes the delayed tasks that are due.

@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
-use quorate_ledger::{AttachmentIndex, BlobUse, mentions, pack_mentions};
+use quorate_ledger::{AttachmentIndex, BlobUse, UseKind, mentions, pack_mentions};
 use quorate_raft::run_blocking;
 use quorate_storage::BlobError;
+use quorate_types::layers::Layers;
 use quorate_types::{Digest, Disk, Network, RequestError};
 
 use super::{BlobExchange, now, unavailable};
@@ -125,7 +126,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     }
 
     async fn use_mentions(&self, group: usize, used: BlobUse) -> Result<(), RequestError> {
-        let Some(kind) = used.kind.of_mentions() else { return Ok(()) };
         if self.lock().marks.is_empty() {
             return Ok(());
         }
@@ -138,7 +138,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             }
             return Ok(());
         };
-        for blob in mentions_in::<RT>(used.blob, container.content().clone(), false).await? {
+
+        let content = container.content().clone();
+        let (kind, blobs) = match used.kind.of_mentions() {
+            Some(kind) => (kind, mentions_in::<RT>(used.blob, content, false).await?),
+            // A worker's layers are uploaded for its manifest, as attachments are for an input.
+            None => (UseKind::Opaque, Layers::named_by(&content).collect()),
+        };
+        for blob in blobs {
             self.lock().marks.note_use(group, BlobUse { blob, kind, ..used });
         }
         Ok(())

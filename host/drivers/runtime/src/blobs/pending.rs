@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
-use quorate_ledger::{BlobUse, Ledger, UseKind};
+use quorate_ledger::{BlobUse, UseKind};
 use quorate_storage::{BlobError, UploadStamp};
 use quorate_types::{Digest, Disk, GroupId, Index, Network, NodeId, Time};
 
@@ -55,16 +55,10 @@ impl MarkingState {
     }
 }
 
-/// Returns a use whose blob makes further references by mentioning digests.
-fn as_container_use(ledger: &Ledger, used: BlobUse) -> Option<BlobUse> {
-    if used.kind.of_mentions().is_some() {
-        return Some(used);
-    }
-
-    // A worker's layers are uploaded for its manifest, as attachments are for an input.
-    let is_component =
-        used.kind == UseKind::Opaque && ledger.agent_components().any(|it| it == used.blob);
-    is_component.then_some(BlobUse { kind: UseKind::Input, ..used })
+/// Whether a use can make further references. The state must not decide this, because a deployment
+/// may have been removed before its use is read.
+fn is_of_container(used: &BlobUse) -> bool {
+    used.kind == UseKind::Plugin || used.kind.of_mentions().is_some()
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
@@ -245,9 +239,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         for (group, (ledger, seen)) in views.ledgers().zip(&mut positions).enumerate() {
             for used in ledger.blob_uses(*seen) {
                 state.old_versions.on_used(now::<RT>(), &used);
-                if state.marks.contains(&used.blob)
-                    && let Some(used) = as_container_use(ledger, used)
-                {
+                if state.marks.contains(&used.blob) && is_of_container(&used) {
                     state.marking.add_container_use(group, used);
                 }
                 state.marks.note_use(group, used);
