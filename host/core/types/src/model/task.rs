@@ -148,7 +148,7 @@ impl JsonSchema for Payload {
     }
 }
 
-/// A task's four timeouts, milliseconds. An absent timeout takes the queue's default.
+/// A task's four timeouts, in milliseconds. An absent timeout takes its default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(remote = "Self", default, deny_unknown_fields)]
 #[schemars(!remote)]
