@@ -122,8 +122,11 @@ impl Run {
     }
 
     fn begin_request(&mut self, cx: &mut Cx<'_>) -> Poll<Option<End>> {
-        let has_free_slot = !cx.shared.task_slots.is_full();
-        self.writer.stay.can_spare_slot = has_free_slot && !cx.shared.drain.has_begun();
+        // Once a wait has begun, the run's own child may take the last free slot.
+        if self.scheduler.active_at >= self.writer.answered_at {
+            self.writer.stay.can_spare_slot = !cx.shared.task_slots.is_full();
+        }
+        self.writer.stay.can_spare_slot &= !cx.shared.drain.has_begun();
 
         let seq = self.scheduler.journal.seq();
         let changes_after = |run: &Self, seq| Changes::new(run.task, run.token, seq);

@@ -67,6 +67,22 @@ fn loop_of_short_waits_does_not_hold_up_a_drain() {
 }
 
 #[test]
+fn task_that_takes_the_last_free_slot_does_not_end_a_stay() {
+    let mut world = World::new(1, 2, Faults::NONE);
+    let mut actions = vec![Action::Signal { ms: 40 }; 20];
+    actions.push(Action::Signal { ms: 60 });
+    world.submit(vec![actions]);
+    while !world.cluster.tasks[0].has_entry("0/20") {
+        world.run_for(World::LATENCY);
+    }
+
+    world.submit(vec![vec![Action::Step { ms: 50, failures: 0, bytes: 1 }]]);
+    world.finish_tasks();
+
+    assert_eq!(world.cluster.tasks[0].attempts, FIRST_ATTEMPTS);
+}
+
+#[test]
 fn long_wait_after_short_ones_gives_up_its_slot() {
     let mut world = World::new(1, 4, Faults::NONE);
     let mut actions = vec![Action::Signal { ms: 3 }; 30];
