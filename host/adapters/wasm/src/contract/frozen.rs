@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use wit_parser::{Function, Resolve, Type, TypeDefKind, TypeId, WorldItem, WorldKey};
 
 /// The folders of `wit/` and of the releases in `tests/wit`, in dependency order.
-const PACKAGES: [&str; 14] = [
+const PACKAGES: [&str; 15] = [
     "common",
     "host",
     "balancer",
@@ -26,6 +26,7 @@ const PACKAGES: [&str; 14] = [
     "session",
     "metrics",
     "failure",
+    "worker",
 ];
 
 /// The versions that only stored plugins use, in `src/policy/abi`.
@@ -45,6 +46,8 @@ fn packages_in(folder: &Path) -> impl Iterator<Item = PathBuf> {
 
 fn read(packages: impl Iterator<Item = PathBuf>) -> Items {
     let mut resolve = Resolve::default();
+    // `quorate:worker` uses types of WASI.
+    resolve.push_path(own().join("../../../plugins/runtime/http.wit")).unwrap();
     for package in packages {
         resolve.push_path(package).unwrap();
     }
