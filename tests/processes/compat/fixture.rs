@@ -103,6 +103,11 @@ impl Fixture {
 
     /// Starts the nodes that do not run yet. Once ready, they must be at exactly [`SERVING_LEVEL`].
     pub(super) async fn start(&mut self) -> Client {
+        self.start_at(SERVING_LEVEL).await
+    }
+
+    /// Like [`Self::start`], for a fixture that was raised to a later level.
+    pub(super) async fn start_at(&mut self, level: u32) -> Client {
         for node in 0..self.cluster.urls().len() {
             if self.cluster.pid(node).is_none() {
                 self.cluster.start_node(node).expect("the node starts");
@@ -112,7 +117,7 @@ impl Fixture {
 
         let client = client(self.cluster.urls(), self.cluster.token());
         let servers = self.cluster.servers();
-        assert_eq!(feature_levels(&client, servers).await, vec![SERVING_LEVEL; servers]);
+        assert_eq!(feature_levels(&client, servers).await, vec![level; servers]);
         client
     }
 

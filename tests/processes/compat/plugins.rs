@@ -50,6 +50,17 @@ fn balancer_of_the_third_interface_runs() {
 }
 
 #[test]
+fn balancer_that_picks_in_batches_runs() {
+    assert_file_runs("v17/plugins/batching.wasm", "round-robin", "balancer");
+}
+
+/// A worker runs only in a cluster. The fixture of level 28 has a deployment with this interpreter.
+#[test]
+fn signed_bundle_of_a_worker_is_admitted() {
+    assert_file_runs("v17/plugins/worker.wasm", "app", "agent");
+}
+
+#[test]
 fn agent_that_imports_replay_runs() {
     assert_file_runs("v14/plugins/replay.wasm", "workflow-probe", "agent");
 }
