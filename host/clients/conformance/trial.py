@@ -377,4 +377,11 @@ class Trial:
         for worker in self._workers:
             lines.append(f"-- the end of the log of {worker.name}")
             lines += [line[:240] for line in worker.log().splitlines()[-15:]]
+
+        # The cluster may be the cause of the failure.
+        with suppress(AssertionError):
+            tasks = self.api.json("GET", f"/v1/tasks?namespace={self.namespace}")["tasks"]
+            for task in [task for task in tasks if not task.get("finished")][:3]:
+                why = self.api.json("GET", f"/v1/tasks/{task['id']}/why")
+                lines += ["-- an unfinished task", json.dumps(task | {"spec": "...", "why": why})]
         return "\n".join(lines) + "\n"
