@@ -20,7 +20,7 @@ const SHORT_TIMER: Duration = Duration::from_secs(1);
 const RECENT_WAITS: usize = 8;
 /// The longest median of those waits that counts as short.
 const SHORT_WAIT: Duration = Duration::from_millis(50);
-const PATIENCE_MIN: Duration = Duration::from_millis(20);
+const WAIT_LIMIT_MIN: Duration = Duration::from_millis(20);
 
 /// For any other wait, a function stays for as long as a replay would take, unless that is negligible.
 const REPLAY_PER_ENTRY: Duration = Duration::from_micros(50);
@@ -125,8 +125,8 @@ impl Stay {
         let longest = durations[RECENT_WAITS - 1];
         let waited = waiting.now.since(waiting.since.max(self.written_at));
 
-        let patience = median.saturating_mul(4).max(PATIENCE_MIN);
-        let is_short = median <= SHORT_WAIT && longest.max(waited) < patience;
+        let limit = median.saturating_mul(4).max(WAIT_LIMIT_MIN);
+        let is_short = median <= SHORT_WAIT && longest.max(waited) < limit;
         is_short.then(|| self.written_at + median)
     }
 }
